@@ -15,6 +15,7 @@ use raftcache_cli::{
     backup, bench, cert, exit, kubernetes, lock, redis_export, redis_import, users,
 };
 
+use crate::local_node::LocalNode;
 use crate::{config, dev, doctor, help, init, local_files, manual, serve, store};
 
 /// A Raft-backed, strongly consistent, sharded cache.
@@ -31,7 +32,7 @@ enum Command {
     /// Write the configuration, certificates and passwords of a new cluster, and print the next commands.
     ///
     /// The command creates one new directory, and overwrites nothing. It contacts no host. The nodes present a plain
-    /// Redis on port 6379, and all their ports need a password.
+    /// Redis on port 6379, and all their ports need a password. With `--add`, it adds hosts to the directory instead.
     Init(Box<init::Args>),
     /// Run one node.
     ///
@@ -185,10 +186,21 @@ impl Cli {
     /// Runs the command of this process to completion, and reports an error on standard error.
     pub fn run() -> ExitCode {
         let arguments = help::grouped(Cli::command()).get_matches();
+        let local_node = LocalNode::find(&arguments);
+        let arguments = match &local_node {
+            Some(node) => node.apply(Cli::command()).get_matches(),
+            None => arguments,
+        };
         let Cli { command } =
             Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
         let is_health_check = matches!(command, Command::Status(_) | Command::Health(_));
-        command.run().unwrap_or_else(|error| report(&error, is_health_check))
+        command.run().unwrap_or_else(|error| {
+            let code = report(&error, is_health_check);
+            if let Some(node) = local_node {
+                _ = writeln!(std::io::stderr(), "note: {}", node.note);
+            }
+            code
+        })
     }
 }
 

@@ -50,6 +50,7 @@ mod doctor;
 mod help;
 mod init;
 mod local_files;
+mod local_node;
 mod manual;
 mod serve;
 mod signals;

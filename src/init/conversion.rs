@@ -1,24 +1,27 @@
-//! Carries the directives of a `redis.conf` into a plan, and reports those that it leaves. Flags win over the file.
+//! Carries the directives of a `redis.conf` and a `sentinel.conf` into a plan, and reports those that it leaves.
+//! Flags win over the files.
+
+mod numbers;
+mod sentinel;
+mod users;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use raftcache_base::auth::{DEFAULT_USER, User};
 use raftcache_base::tls::PortTls;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
-use raftcache_core::cluster::stored_users::USERS_MAX;
 use raftcache_core::text::units::size;
 use raftcache_core::types::EvictionPolicy;
-use raftcache_node::config::setting_of_directive;
+use raftcache_node::config::{read_text, setting_of_directive};
 
-use super::plan::{ADMIN_USER, Plan, Purpose, RESP_CLUSTER_PORT, RESP_PORT};
-use super::redis_conf::{self, Directive, RedisConf};
+use super::plan::{Plan, Purpose, RESP_CLUSTER_PORT, RESP_PORT, UNIX_SOCKET};
+use super::redis_conf::{Directive, RedisConf};
 
 /// Directives that are left and that an operator may miss, with the reason.
-const REASONS: [(&[&str], &str); 8] = [
-    (&["bind"], "each node listens on its host, and needs a password"),
+const REASONS: [(&[&str], &str); 12] = [
+    (&["bind"], "each node listens on the address of its host"),
     (
-        &["save", "appendonly", "appendfsync"],
+        &["save", "appendonly", "appendfsync", "min-replicas-to-write", "min-slaves-to-write"],
         "every write is on the disks of a majority before its reply",
     ),
     (
@@ -29,10 +32,17 @@ const REASONS: [(&[&str], &str); 8] = [
         &["replicaof", "slaveof", "masterauth", "masteruser", "primaryauth", "primaryuser"],
         "the nodes replicate by themselves",
     ),
+    (&["replica-read-only", "slave-read-only"], "every node accepts writes"),
     (
-        &["rename-command"],
-        "THESE COMMANDS WORK AGAIN under their own names; deny them with the rules of a user",
+        &["tls-protocols", "tls-ciphers", "tls-ciphersuites"],
+        "the nodes accept TLS 1.2 and 1.3, with fixed ciphers",
     ),
+    (&["client-query-buffer-limit"], "a command may have limits.request_max"),
+    (
+        &["client-output-buffer-limit", "maxmemory-clients"],
+        "the node bounds unread replies by resp.output_size_max and resp.pubsub_size_max",
+    ),
+    (&["availability-zone"], "give the zone of each host in --zones"),
     (&["loadmodule"], "JSON and Bloom filters are built in, and no other module runs"),
     (&["databases"], "there are always 16"),
     (&["logfile", "pidfile", "daemonize", "supervised"], "systemd runs the node, and has its log"),
@@ -45,34 +55,60 @@ struct Conversion<'a> {
     plan: &'a mut Plan,
     carried: Vec<String>,
     left: Vec<String>,
-    /// An ACL leaves the user `default` without a password, which overrides `requirepass` in Redis.
-    has_open_default: bool,
 }
 
 /// Returns the report, which holds no password.
-pub(super) fn convert(file: &Path, plan: &mut Plan) -> Result<String, String> {
-    let RedisConf { directives: rest, included, unmatched } = RedisConf::read(file)?;
-    if rest.is_empty() {
-        return Err(format!("{} has no directive", file.display()));
+pub(super) fn convert(files: &[PathBuf], plan: &mut Plan) -> Result<String, String> {
+    let (mut server, mut sentinel) = (None, None);
+    for file in files {
+        let conf = RedisConf::read(file)?;
+        if conf.directives.is_empty() {
+            return Err(format!("{} has no directive", file.display()));
+        }
+        let is_sentinel = conf.directives.iter().any(|line| line.name == "sentinel");
+        let kind = if is_sentinel { &mut sentinel } else { &mut server };
+        if kind.replace((file, conf)).is_some() {
+            return Err("give the file of one master, and of one Sentinel at most".to_owned());
+        }
     }
-    if let Some(line) = rest.iter().find(|directive| directive.name == "sentinel") {
-        return Err(line.error("this is the file of a Sentinel; give that of its master"));
+    let (mut text, is_alone) = (String::new(), server.is_none());
+    if let Some((file, conf)) = server {
+        text += &report(file, conf, plan, |it| it.server())?;
     }
+    if let Some((file, conf)) = sentinel {
+        if plan.is_local {
+            return Err("the master has port 0, so no Sentinel reaches it".to_owned());
+        }
+        text += &report(file, conf, plan, |it| it.sentinel(is_alone))?;
+    }
+    Ok(text)
+}
+
+fn report(
+    file: &Path,
+    RedisConf { directives: rest, included, unmatched }: RedisConf,
+    plan: &mut Plan,
+    steps: impl FnOnce(&mut Conversion<'_>) -> Result<(), String>,
+) -> Result<String, String> {
     let carried = included.iter().map(|file| format!("include: read from {file:?}")).collect();
     let left = unmatched.iter().map(|it| format!("include {it:?}: NO FILE MATCHES here")).collect();
-    let mut conversion = Conversion { rest, plan, carried, left, has_open_default: false };
-    conversion.memory()?;
-    conversion.policy()?;
-    conversion.users()?;
-    conversion.password()?;
-    conversion.protected_mode()?;
-    conversion.ports()?;
-    conversion.notifications()?;
+    let mut conversion = Conversion { rest, plan, carried, left };
+    steps(&mut conversion)?;
     conversion.explain_rest();
     let list = |lines: &[String]| String::from_iter(lines.iter().map(|line| wrap(line)));
     let (carried, left) = (list(&conversion.carried), list(&conversion.left));
     let left = if left.is_empty() { left } else { format!("Left:\n{left}\n") };
     Ok(format!("Carried over from {}:\n{carried}\n{left}", file.display()))
+}
+
+/// The masters with slots in the `nodes.conf` of a Redis Cluster.
+fn count_masters(file: &Path) -> Result<u64, String> {
+    let (text, _) = read_text(file).map_err(|problem| format!("{} {problem}", file.display()))?;
+    let is_master = |line: &&str| {
+        let fields = Vec::from_iter(line.split_whitespace());
+        fields.len() > 8 && fields[2].split(',').any(|flag| flag == "master")
+    };
+    Ok(text.lines().filter(is_master).count() as u64)
 }
 
 fn wrap(line: &str) -> String {
@@ -89,6 +125,21 @@ fn wrap(line: &str) -> String {
 }
 
 impl Conversion<'_> {
+    fn server(&mut self) -> Result<(), String> {
+        self.plan.has_cluster_port = self.choice("cluster-enabled", &["no", "yes"])? == "yes";
+        self.carried.extend(self.plan.has_cluster_port.then(|| {
+            format!("cluster-enabled: Redis Cluster clients connect to port {RESP_CLUSTER_PORT}")
+        }));
+        self.policy()?;
+        self.memory()?;
+        self.access()?;
+        self.protected_mode()?;
+        self.ports(RESP_PORT)?;
+        self.unix_socket()?;
+        self.notifications()?;
+        self.numbers()
+    }
+
     fn take_all(&mut self, name: &str) -> Vec<Directive> {
         self.rest.extract_if(.., |directive| directive.name == name).collect()
     }
@@ -99,31 +150,68 @@ impl Conversion<'_> {
     }
 
     fn memory(&mut self) -> Result<(), String> {
-        let Some(line) = self.take("maxmemory") else { return Ok(()) };
+        let line = self.take("maxmemory");
         if self.plan.maxmemory.is_some() {
-            self.left.push("maxmemory: --maxmemory wins".to_owned());
+            self.left.extend(line.map(|_| "maxmemory: --maxmemory wins".to_owned()));
             return Ok(());
         }
-        // In Redis, `1m` is a million bytes, which a setting writes as `1M`.
-        let bytes = size::parse(&line.text()?.to_ascii_uppercase());
-        match bytes.map_err(|why| line.error(format!("the value {why}")))? {
-            0 => self.left.push(
-                "maxmemory 0: there is always a limit, by default a fifth of the memory".to_owned(),
-            ),
-            bytes => {
-                self.plan.maxmemory = Some(bytes);
-                self.carried.push(format!(
-                    "maxmemory: {}; a node needs twice that, and 128MiB",
-                    size::print(bytes)
-                ));
-            }
+        let (Some(line), Some(mut bytes @ 1..)) =
+            (&line, line.as_ref().map(numbers::bytes).transpose()?)
+        else {
+            let full = match self.plan.eviction() {
+                Some(EvictionPolicy::NoEviction) => "REFUSES WRITES",
+                _ => "EVICTS KEYS",
+            };
+            self.left.push(format!(
+                "no maxmemory: a node holds about a fifth of its memory, and then {full}; choose with --maxmemory"
+            ));
+            return Ok(());
+        };
+        if self.plan.has_cluster_port {
+            let (masters, hosts) = (self.masters(line)?, self.plan.hosts.len() as u64);
+            let total = bytes.saturating_mul(masters);
+            self.carried.push(format!(
+                "maxmemory of {masters} masters: {} in all, which the nodes hold {} times",
+                size::print(total),
+                self.plan.replicas
+            ));
+            bytes = total.saturating_mul(self.plan.replicas.into()).div_ceil(hosts);
         }
+        self.plan.maxmemory = Some(bytes);
+        self.carried.push(format!(
+            "maxmemory: {}; a node needs twice that, and 128MiB",
+            size::print(bytes)
+        ));
         Ok(())
+    }
+
+    /// The masters of the Redis Cluster, each of which has this `maxmemory`.
+    fn masters(&self, maxmemory: &Directive) -> Result<u64, String> {
+        let text = |name: &str, default: &'static str| {
+            self.rest.iter().rfind(|line| line.name == name).map_or(Ok(default), Directive::text)
+        };
+        let name = text("cluster-config-file", "nodes.conf")?;
+        let file = maxmemory.find_in(text("dir", ".")?, name);
+        let count = file.as_deref().map(count_masters).transpose()?;
+        count.filter(|count| *count > 0).ok_or_else(|| {
+            maxmemory.error(format!(
+                "this is the share of one master, and no {name:?} lists the masters. Copy it beside this file, or pass \
+                 --maxmemory; with three hosts, that is the sum of all masters"
+            ))
+        })
     }
 
     fn policy(&mut self) -> Result<(), String> {
         let (policy, note) = match self.take("maxmemory-policy") {
-            Some(line) => (line.text()?.parse().map_err(|why| line.error(why))?, ""),
+            Some(line) => {
+                let name = line.text()?.to_ascii_lowercase();
+                let nearest = name.replace("-lrm", "-lru");
+                let policy = nearest.parse().map_err(|why| line.error(why))?;
+                self.left.extend((nearest != name).then(|| {
+                    format!("maxmemory-policy {name}: here a read protects a key from eviction too")
+                }));
+                (policy, "")
+            }
             None if self.plan.purpose.is_some() => return Ok(()),
             // That Redis has kept every key, so its clients may rely on it.
             None => (EvictionPolicy::NoEviction, ", the default of Redis"),
@@ -144,79 +232,6 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    fn users(&mut self) -> Result<(), String> {
-        let mut lines = self.take_all("user");
-        if let Some(line) = self.take("aclfile") {
-            let file = line.named_file()?;
-            lines.extend(redis_conf::read_acl_file(&file)?);
-            self.has_open_default = true;
-            self.carried.push(format!("aclfile: read from {file:?}"));
-        }
-        if let Some(line) = lines.get(USERS_MAX) {
-            return Err(line.error(format!("a cluster has at most {USERS_MAX} users")));
-        }
-        let channels = self.choice("acl-pubsub-default", &["resetchannels", "allchannels"])?;
-        let mut names = BTreeSet::from([ADMIN_USER.to_owned()]);
-        for line in lines {
-            let (name, rules) = line.exact_values()?.split_first().expect("a line has a value");
-            let user = User::new(name)
-                .and_then(|user| user.with_rules([channels.as_bytes()]))
-                .and_then(|user| user.with_rules(rules.iter().map(Vec::as_slice)));
-            let user = user.map_err(|why| line.error(why))?;
-            let name = user.name();
-            if !names.insert(name.to_owned()) {
-                return Err(line.error(format!("the name {name} is taken")));
-            }
-            // `CONFIG REWRITE` and `ACL SAVE` write this line for a user that nobody has changed.
-            if name == DEFAULT_USER && user.rules() == User::open_default().rules() {
-                self.has_open_default = true;
-                continue;
-            }
-            if user.is_open() {
-                self.left.push(format!("nopass of the user {name}: it admits nobody until you run raftcache user passwd for it"));
-            }
-            if user.is_enabled() && !user.rules().contains(" &") {
-                self.carried.push(format!(
-                    "the user {name} has no channel, as from Redis 7 on; Redis 6 gave it &*"
-                ));
-            }
-            self.plan.users.push(user);
-        }
-        if !self.plan.users.is_empty() {
-            let names = Vec::from_iter(self.plan.users.iter().map(User::name));
-            self.carried
-                .push(format!("users, with their passwords and rights: {}", names.join(", ")));
-        }
-        Ok(())
-    }
-
-    fn password(&mut self) -> Result<(), String> {
-        match (self.take("requirepass"), self.plan.defines_default_user()) {
-            (Some(_), true) => self
-                .left
-                .push("requirepass: the rules of the user default win, as in Redis".to_owned()),
-            (Some(line), false) => {
-                let password = line.value()?;
-                if password.contains(&b'\n')
-                    || password.contains(&b'\r')
-                    || password.trim_ascii().is_empty()
-                {
-                    return Err(line.error("the password must be one line that is not blank"));
-                }
-                self.plan.password = Some(password.to_vec());
-                self.carried.push("requirepass: the password of the user default".to_owned());
-                if self.has_open_default {
-                    self.left.push("access without a password: in Redis, the ACL overrides requirepass. Clients now need it".to_owned());
-                }
-            }
-            (None, false) => {
-                self.left.push("access without a password: clients need the new one".to_owned())
-            }
-            (None, true) => {}
-        }
-        Ok(())
-    }
-
     fn protected_mode(&mut self) -> Result<(), String> {
         if self.choice("protected-mode", &["yes", "no"])? == "no" {
             self.plan.is_unprotected = true;
@@ -228,16 +243,16 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    /// Whether the port is open.
-    fn port(&mut self, name: &str, default: u16) -> Result<bool, String> {
+    /// Whether the port is open. The nodes have it at `ours`.
+    fn port(&mut self, name: &str, default: u16, ours: u16) -> Result<bool, String> {
         let port = match self.take(name) {
             Some(line) => {
                 line.text()?.parse().map_err(|_| line.error("expected a number from 0 to 65535"))?
             }
             None => default,
         };
-        if port != 0 && port != RESP_PORT {
-            self.left.push(format!("{name} {port}: the nodes listen on {RESP_PORT}"));
+        if port != 0 && port != ours {
+            self.left.push(format!("{name} {port}: the nodes listen on {ours}"));
         }
         Ok(port != 0)
     }
@@ -250,14 +265,16 @@ impl Conversion<'_> {
         found.copied().ok_or_else(|| line.error(format!("expected one of {}", allowed.join(", "))))
     }
 
-    fn ports(&mut self) -> Result<(), String> {
-        if self.choice("cluster-enabled", &["no", "yes"])? == "yes" {
-            self.plan.has_cluster_port = true;
-            self.carried.push(format!(
-                "cluster-enabled: Redis Cluster clients connect to port {RESP_CLUSTER_PORT}"
+    fn ports(&mut self, ours: u16) -> Result<(), String> {
+        let (has_plaintext, has_tls) =
+            (self.port("port", ours, ours)?, self.port("tls-port", 0, ours)?);
+        if !has_plaintext && !has_tls && ours == RESP_PORT {
+            self.plan.is_local = true;
+            self.carried.push("port 0: no other machine reaches a Redis port".to_owned());
+            self.left.push(format!(
+                "no TCP at all: 127.0.0.1:{RESP_PORT} is open, and so are the ports of gRPC, HTTP and the peers. Each needs a login"
             ));
         }
-        let (has_plaintext, has_tls) = (self.port("port", RESP_PORT)?, self.port("tls-port", 0)?);
         if has_tls {
             self.tls(has_plaintext)?;
         } else if self.plan.redis_tls.is_some() {
@@ -266,6 +283,26 @@ impl Conversion<'_> {
             self.plan.redis_tls = Some(PortTls::Off);
             self.carried.push("no TLS for Redis clients: PASSWORDS AND DATA CROSS THE NETWORK IN PLAINTEXT, unless you pass --redis-tls on".to_owned());
         }
+        Ok(())
+    }
+
+    fn unix_socket(&mut self) -> Result<(), String> {
+        let mode = self.take("unixsocketperm");
+        self.take("unixsocketgroup");
+        if self.take("unixsocket").is_none() {
+            return Ok(());
+        }
+        let parse = |line: Directive| {
+            let mode = u32::from_str_radix(line.text()?, 8).ok().filter(|mode| *mode <= 0o777);
+            mode.ok_or_else(|| line.error("expected an octal number up to 777"))
+        };
+        // With 0, the usual umask lets only the owner connect.
+        let mode = mode.map(parse).transpose()?.filter(|mode| *mode != 0).unwrap_or(0o700);
+        self.plan.socket_mode = Some(format!("{mode:03o}"));
+        self.carried.push(format!("unixsocket: with mode {mode:03o}"));
+        self.left.push(format!(
+            "the path and the owner of unixsocket: it is {UNIX_SOCKET}, of the user and group raftcache"
+        ));
         Ok(())
     }
 
@@ -323,8 +360,9 @@ impl Conversion<'_> {
     }
 
     fn explain_rest(&mut self) {
+        let is_set = |line: &&Directive| line.values != [b""] || line.name == "save";
         let mut names =
-            BTreeSet::from_iter(self.rest.iter().map(|directive| directive.name.as_str()));
+            BTreeSet::from_iter(self.rest.iter().filter(is_set).map(|line| line.name.as_str()));
         for (group, reason) in REASONS {
             let found = Vec::from_iter(group.iter().copied().filter(|name| names.remove(name)));
             self.left

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use raftcache_base::auth::User;
@@ -10,10 +10,15 @@ use raftcache_cli::cert::{self, PRIVATE, PUBLIC, write_new};
 use raftcache_cli::exit::Error;
 use raftcache_node::config::{self, Override, Sources};
 
+use super::hosts::Host;
 use super::node_toml;
-use super::plan::{ADMIN_USER, GRPC_PORT, HTTP_PORT, Plan, RESP_SENTINEL_PORT};
+use super::plan::{
+    ADMIN_PASSWORD_FILE, ADMIN_USER, GRPC_PORT, HTTP_PORT, Plan, RESP_SENTINEL_PORT, SentinelLogin,
+    new_password,
+};
 
 const OWNER_ONLY: u32 = 0o700;
+pub(super) const DEPLOY_SCRIPT: &str = include_str!("deploy.sh");
 
 /// `text` as one word of a POSIX shell.
 pub(super) fn shell_word(text: &str) -> String {
@@ -25,8 +30,7 @@ pub(super) fn shell_word(text: &str) -> String {
 
 pub(super) fn create(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
     // Without a final slash, behind which a dangling link would look absent.
-    let dir =
-        std::path::absolute(dir).context("--dir")?.components().collect::<std::path::PathBuf>();
+    let dir = std::path::absolute(dir).context("--dir")?.components().collect::<PathBuf>();
     let Some(parent) = dir.parent().filter(|_| dir.symlink_metadata().is_err()) else {
         bail!(Error::Usage(format!(
             "{} exists, and init overwrites nothing; choose another --dir",
@@ -51,8 +55,13 @@ pub(super) fn create(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
         .with_context(|| format!("cannot flush {name}"))
 }
 
-fn new_password() -> Vec<u8> {
-    hex::encode(rand::random::<[u8; 24]>()).into_bytes()
+/// Creates the directory of a host below `dir`, with its `install.sh`.
+pub(super) fn create_node(dir: &Path, host: &Host) -> anyhow::Result<PathBuf> {
+    let dir = dir.join("nodes").join(&host.name);
+    let created = DirBuilder::new().recursive(true).mode(OWNER_ONLY).create(&dir);
+    created.with_context(|| format!("cannot create {}", dir.display()))?;
+    write_new(&dir.join("install.sh"), include_str!("install.sh"), OWNER_ONLY)?;
+    Ok(dir)
 }
 
 fn write_files(dir: &Path, final_name: &str, plan: &Plan) -> anyhow::Result<()> {
@@ -60,46 +69,52 @@ fn write_files(dir: &Path, final_name: &str, plan: &Plan) -> anyhow::Result<()> 
     let certificates = cert::issue_for_cluster(plan.ca_dir.as_deref(), names)?;
     let password = plan.password.clone().unwrap_or_else(new_password);
     let users = acl_file(plan, &password)?;
-    let [password, sentinel_password] =
-        [password, new_password()].map(|text| [&text[..], b"\n"].concat());
+    let sentinel_password = match &plan.sentinel_login {
+        SentinelLogin::Kept(password) => password.clone(),
+        SentinelLogin::New | SentinelLogin::Open => new_password(),
+    };
+    let line = |text: &[u8]| [text, b"\n"].concat();
+    let (password, sentinel_password) = (line(&password), line(&sentinel_password));
     write_new(&dir.join("ca.crt"), &certificates.ca, PUBLIC)?;
     if let Some(key) = &certificates.ca_key {
         write_new(&dir.join("ca.key"), key, PRIVATE)?;
     }
     write_new(&dir.join("password"), &password, PRIVATE)?;
-    write_new(&dir.join("sentinel-password"), &sentinel_password, PRIVATE)?;
+    if let Some(password) = &plan.default_password {
+        write_new(&dir.join("default-password"), line(password), PRIVATE)?;
+    }
+    if plan.sentinel_login != SentinelLogin::Open {
+        write_new(&dir.join("sentinel-password"), &sentinel_password, PRIVATE)?;
+    }
     write_new(&dir.join("env"), environment(final_name, plan), PUBLIC)?;
     write_new(&dir.join("haproxy.cfg"), haproxy(plan), PUBLIC)?;
-    write_new(&dir.join("deploy.sh"), include_str!("deploy.sh"), OWNER_ONLY)?;
+    write_new(&dir.join("deploy.sh"), DEPLOY_SCRIPT, OWNER_ONLY)?;
 
     let of_nodes = [
         ("password", &password[..], PRIVATE),
+        (ADMIN_PASSWORD_FILE, &password[..], PRIVATE),
         ("sentinel-password", &sentinel_password[..], PRIVATE),
         ("users.acl", users.as_bytes(), PRIVATE),
         ("node.crt", certificates.node.as_bytes(), PUBLIC),
         ("node.key", certificates.node_key.as_bytes(), PRIVATE),
         ("ca.crt", certificates.ca.as_bytes(), PUBLIC),
     ];
-    let named = node_toml::files(plan);
     for (host, id) in plan.hosts.iter().zip(1..) {
-        let node_dir = dir.join("nodes").join(&host.name);
-        let created = DirBuilder::new().recursive(true).mode(OWNER_ONLY).create(&node_dir);
-        created.with_context(|| format!("cannot create {}", node_dir.display()))?;
+        let node_dir = create_node(dir, host)?;
         for (name, text, mode) in of_nodes {
-            if named.iter().any(|(_, file)| *file == name) {
+            if node_toml::has_file(plan, name) {
                 write_new(&node_dir.join(name), text, mode)?;
             }
         }
         write_new(&node_dir.join("node.toml"), node_toml::render(plan, id, host), PUBLIC)?;
-        write_new(&node_dir.join("install.sh"), include_str!("install.sh"), OWNER_ONLY)?;
-        check(&node_dir, &named, id == 1)
+        check(&node_dir, id == 1)
             .map_err(|problem| Error::Usage(format!("node {id} would not start: {problem}")))?;
     }
     Ok(())
 }
 
 /// Reads a node's files as its start does. All nodes have the same users, whose hashing is slow.
-fn check(dir: &Path, files: &[(&str, &str)], reads_users: bool) -> Result<(), String> {
+pub(super) fn check(dir: &Path, reads_users: bool) -> Result<(), String> {
     let here = |(key, file): &(&str, &str)| Override {
         flag: String::new(),
         key: (*key).to_owned(),
@@ -108,7 +123,11 @@ fn check(dir: &Path, files: &[(&str, &str)], reads_users: bool) -> Result<(), St
     let sources = Sources {
         file: Some(dir.join("node.toml")),
         env: Vec::new(),
-        flags: files.iter().map(here).collect(),
+        flags: node_toml::FILES
+            .iter()
+            .filter(|(_, file)| dir.join(file).exists())
+            .map(here)
+            .collect(),
     };
     let describe = |config::Error(problems)| {
         Vec::from_iter(problems.iter().map(|it| format!("{} {}", it.key, it.problem))).join("; ")
@@ -134,10 +153,14 @@ fn acl_file(plan: &Plan, password: &[u8]) -> anyhow::Result<String> {
     Ok(users.iter().map(|user| format!("user {} {}\n", user.name(), user.rules())).collect())
 }
 
+/// The line of the file `env` that names the nodes.
+pub(super) fn address_variable<'a>(hosts: impl IntoIterator<Item = &'a Host>, port: u16) -> String {
+    let addresses = Vec::from_iter(hosts.into_iter().map(|host| host.address(port)));
+    format!("export RAFTCACHE_ADDR={}\n", shell_word(&addresses.join(",")))
+}
+
 fn environment(dir: &str, plan: &Plan) -> String {
-    let addresses = Vec::from_iter(plan.hosts.iter().map(|host| host.address(GRPC_PORT)));
     let variables = [
-        ("ADDR", addresses.join(",")),
         ("CACERT", format!("{dir}/ca.crt")),
         ("USER", plan.admin().to_owned()),
         ("PASSWORD_FILE", format!("{dir}/password")),
@@ -145,8 +168,9 @@ fn environment(dir: &str, plan: &Plan) -> String {
     let lines =
         variables.map(|(name, value)| format!("export RAFTCACHE_{name}={}\n", shell_word(&value)));
     format!(
-        "# Points the raftcache commands at this cluster. Correct the paths if you move the directory.\n{}",
-        lines.concat()
+        "# Points the raftcache commands at this cluster. Correct the paths if you move the directory.\n{}{}",
+        lines.concat(),
+        address_variable(&plan.hosts, GRPC_PORT)
     )
 }
 

@@ -43,7 +43,7 @@ if ! command -v raftcache > /dev/null || ! id raftcache > /dev/null 2>&1; then
   fail "install the raftcache package first"
 fi
 files=''
-for file in ca.crt node.crt node.key password sentinel-password users.acl; do
+for file in ca.crt node.crt node.key password admin-password sentinel-password users.acl; do
   if [ ! -e "$from/$file" ] || is_installed "$file"; then continue; fi
   if exists "$to/$file"; then fail "$to/$file exists and differs; nothing was changed"; fi
   files="$files $file"
@@ -57,6 +57,8 @@ fi
 
 [ -d "$to" ] || install -d -m 755 "$to"
 [ -d "$data" ] || install -d -m 750 -o raftcache -g raftcache "$data"
+# For a Unix socket. systemd would create it only after the check below.
+[ -d /run/raftcache ] || install -d -m 755 -o raftcache -g raftcache /run/raftcache
 staged="$(mktemp -d "$to/.install-XXXXXX")"
 # Without its node.toml, this run's files would only stop the installation of another cluster.
 clean_up() {

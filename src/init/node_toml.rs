@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::hosts::Host;
 use super::plan::{
-    GRPC_PORT, HTTP_PORT, LEASE_RISK, PEER_PORT, Plan, Purpose, RESP_CLUSTER_PORT, RESP_PORT,
-    RESP_SENTINEL_PORT, SENTINEL_PORT,
+    ADMIN_PASSWORD_FILE, GRPC_PORT, HTTP_PORT, LEASE_RISK, PEER_PORT, Plan, Purpose,
+    RESP_CLUSTER_PORT, RESP_PORT, RESP_SENTINEL_PORT, SENTINEL_PORT, SentinelLogin, UNIX_SOCKET,
 };
 
 /// Where `install.sh` puts the files.
@@ -24,6 +24,17 @@ impl Text {
         self.0 += &format!("\n[{name}]\n");
     }
 
+    /// Sets `section.key`, and begins the section unless it is the last one.
+    fn set_in_section(&mut self, key: &str, value: impl serde::Serialize, comment: &str) {
+        let (section, key) = key.split_once('.').expect("these keys are in sections");
+        if self.0.lines().rfind(|line| line.starts_with('['))
+            != Some(format!("[{section}]").as_str())
+        {
+            self.section(section);
+        }
+        self.set(key, value, comment);
+    }
+
     /// JSON writes these values as TOML does.
     fn set(&mut self, key: &str, value: impl serde::Serialize, comment: &str) {
         let setting = format!("{key} = {}", json!(value));
@@ -34,14 +45,25 @@ impl Text {
     }
 }
 
-/// Each setting that names a file, with the name of that file.
-pub(super) fn files(plan: &Plan) -> Vec<(&'static str, &'static str)> {
-    let mut files = Vec::new();
-    files.extend((!plan.defines_default_user()).then_some(("auth.password_file", "password")));
-    files.extend((!plan.users.is_empty()).then_some(("auth.acl_file", "users.acl")));
-    files.push(("sentinel.password_file", "sentinel-password"));
-    files.extend([("tls.cert", "node.crt"), ("tls.key", "node.key"), ("tls.ca", "ca.crt")]);
-    files
+/// Each setting that may name a file, with the name of that file.
+pub(super) const FILES: [(&str, &str); 6] = [
+    ("auth.password_file", "password"),
+    ("auth.acl_file", "users.acl"),
+    ("sentinel.password_file", "sentinel-password"),
+    ("tls.cert", "node.crt"),
+    ("tls.key", "node.key"),
+    ("tls.ca", "ca.crt"),
+];
+
+/// Whether the nodes get this file.
+pub(super) fn has_file(plan: &Plan, name: &str) -> bool {
+    match name {
+        "password" => !plan.defines_default_user(),
+        ADMIN_PASSWORD_FILE => plan.defines_default_user(),
+        "users.acl" => !plan.users.is_empty(),
+        "sentinel-password" => plan.sentinel_login != SentinelLogin::Open,
+        _ => true,
+    }
 }
 
 pub(super) fn render(plan: &Plan, id: usize, host: &Host) -> String {
@@ -62,13 +84,23 @@ pub(super) fn render(plan: &Plan, id: usize, host: &Host) -> String {
     text.section("resp");
     text.set("standalone", true, "Clients see a plain Redis, not a Redis Cluster.");
     security(&mut text, plan);
+    if !plan.master_names.is_empty() || plan.sentinel_login != SentinelLogin::Open {
+        text.section("sentinel");
+    }
+    if !plan.master_names.is_empty() {
+        text.set("master_names", &plan.master_names, "");
+    }
+    files(&mut text, plan, "sentinel");
+    for (key, value) in &plan.settings {
+        text.set_in_section(key, value, "From redis.conf.");
+    }
     text.0
 }
 
 fn addresses(text: &mut Text, plan: &Plan, host: &Host) {
     let mut ports = vec![
         ("resp", RESP_PORT, "Redis clients."),
-        ("sentinel", SENTINEL_PORT, "Sentinel clients ask here for \"mymaster\"."),
+        ("sentinel", SENTINEL_PORT, "Sentinel clients ask here for the master."),
         ("resp_sentinel", RESP_SENTINEL_PORT, "Sentinel clients and HAProxy are sent here."),
         ("grpc", GRPC_PORT, "gRPC, and the raftcache commands."),
         ("http", HTTP_PORT, "Console, metrics and health checks."),
@@ -78,11 +110,16 @@ fn addresses(text: &mut Text, plan: &Plan, host: &Host) {
         ports.push(("resp_cluster", RESP_CLUSTER_PORT, "Redis Cluster clients."));
     }
     text.section("listen");
+    if plan.is_local {
+        ports.retain(|(key, ..)| ["grpc", "http", "peer"].contains(key));
+        text.set("resp", format!("127.0.0.1:{RESP_PORT}"), "redis.conf has port 0.");
+    }
     for &(key, port, comment) in &ports {
-        // A node listens on an address, and only its machine knows which one a name stands for.
-        let address =
-            if host.ip.is_some() { host.address(port) } else { format!("0.0.0.0:{port}") };
-        text.set(key, address, comment);
+        text.set(key, host.listen_address(port), comment);
+    }
+    if let Some(mode) = &plan.socket_mode {
+        text.set("unix_socket", UNIX_SOCKET, "");
+        text.set("unix_socket_mode", mode, "");
     }
     if host.ip.is_none() {
         text.section("advertise");
@@ -126,22 +163,23 @@ fn cluster(text: &mut Text, plan: &Plan) {
     }
 }
 
-fn security(text: &mut Text, plan: &Plan) {
-    let mut open_section = "";
-    for (key, file) in files(plan) {
-        let (section, key) = key.split_once('.').expect("these keys are in sections");
-        if section != open_section {
-            text.section(section);
-            open_section = section;
-            if section == "auth" {
-                text.set("required", true, "No client is served without a login.");
-                if plan.is_unprotected {
-                    text.set("protected_mode", false, "As in redis.conf.");
-                }
-            }
+fn files(text: &mut Text, plan: &Plan, section: &str) {
+    for (key, file) in FILES {
+        if key.starts_with(section) && has_file(plan, file) {
+            text.set_in_section(key, format!("{INSTALLED}/{file}"), "");
         }
-        text.set(key, format!("{INSTALLED}/{file}"), "");
     }
+}
+
+fn security(text: &mut Text, plan: &Plan) {
+    text.section("auth");
+    text.set("required", true, "No client is served without a login.");
+    if plan.is_unprotected {
+        text.set("protected_mode", false, "As in redis.conf.");
+    }
+    files(text, plan, "auth");
+    text.section("tls");
+    files(text, plan, "tls");
     if plan.redis_tls() != PortTls::On {
         text.set("resp", plan.redis_tls(), "The Redis ports. All others use TLS.");
     }

@@ -18,7 +18,11 @@ pub(super) const RESP_SENTINEL_PORT: u16 = 27101;
 pub(super) const RESP_CLUSTER_PORT: u16 = 7101;
 
 /// Runs the commands of a cluster whose user `default` has rules of its own.
-pub(super) const ADMIN_USER: &str = "raftcache-admin";
+pub(crate) const ADMIN_USER: &str = "raftcache-admin";
+/// Holds its password beside a node's `node.toml`, for the commands on that host.
+pub(crate) const ADMIN_PASSWORD_FILE: &str = "admin-password";
+/// In the directory that the service may write.
+pub(super) const UNIX_SOCKET: &str = "/run/raftcache/raftcache.sock";
 pub(super) const LEASE_RISK: &str =
     "A machine that is paused with its clocks can answer with old values for a moment.";
 
@@ -26,6 +30,24 @@ pub(super) const LEASE_RISK: &str =
 pub(super) enum Purpose {
     Cache,
     Store,
+}
+
+/// The password of the Sentinel port.
+#[derive(Default, PartialEq, Eq)]
+pub(super) enum SentinelLogin {
+    #[default]
+    New,
+    Kept(Vec<u8>),
+    Open,
+}
+
+pub(super) fn new_password() -> Vec<u8> {
+    hex::encode(rand::random::<[u8; 24]>()).into_bytes()
+}
+
+/// A password file has one line that is not blank.
+pub(super) fn fits_a_file(password: &[u8]) -> bool {
+    !password.contains(&b'\n') && !password.contains(&b'\r') && !password.trim_ascii().is_empty()
 }
 
 /// It holds a password, so it has no `Debug`. `None` leaves a value to the file of `--from`, and then to its default.
@@ -47,7 +69,18 @@ pub(super) struct Plan {
     pub ca_dir: Option<PathBuf>,
     /// The password of `admin()`.
     pub password: Option<Vec<u8>>,
+    /// A new password of `default`, if that is not `admin()`.
+    pub default_password: Option<Vec<u8>>,
     pub users: Vec<User>,
+    /// Empty means the nodes' default.
+    pub master_names: Vec<String>,
+    pub sentinel_login: SentinelLogin,
+    /// The mode of `UNIX_SOCKET` in octal, if the nodes have it.
+    pub socket_mode: Option<String>,
+    /// The file of `--from` opens no TCP port, so no other machine reaches a Redis port.
+    pub is_local: bool,
+    /// Further settings, in sections that `node_toml.rs` does not write otherwise.
+    pub settings: Vec<(&'static str, serde_json::Value)>,
     /// The file of `--from` has `protected-mode no`.
     pub is_unprotected: bool,
 }

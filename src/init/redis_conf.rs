@@ -10,6 +10,9 @@ use raftcache_node::config::read_text;
 /// Also ends a circle of includes.
 const FILES_MAX: usize = 64;
 
+/// Directives that may have no value.
+const LISTS: [&str; 4] = ["bind", "latency-tracking-info-percentiles", "rdma-bind", "save"];
+
 /// One line that is no comment.
 pub(super) struct Directive {
     /// In lower case.
@@ -50,6 +53,14 @@ impl Directive {
     fn places(&self) -> Result<[PathBuf; 2], String> {
         let (path, dir) = (self.text()?, self.file.parent().unwrap_or(Path::new("")));
         Ok([dir.join(path), dir.join(path.rsplit(['/', '\\']).next().unwrap_or(path))])
+    }
+
+    /// A file of the server in its directory `dir`, or beside this file.
+    pub fn find_in(&self, dir: &str, name: &str) -> Option<PathBuf> {
+        let beside = |path: &Path| self.file.parent().unwrap_or(Path::new("")).join(path);
+        let name = Path::new(name);
+        let places = [beside(Path::new(name.file_name()?)), beside(&Path::new(dir).join(name))];
+        places.into_iter().find(|path| path.exists())
     }
 
     /// The file that the value names.
@@ -172,7 +183,7 @@ fn lines(path: &Path, split: fn(&str) -> Option<Vec<Vec<u8>>>) -> Result<Vec<Dir
         let name = String::from_utf8_lossy(&values.remove(0)).to_ascii_lowercase();
         let is_name = !name.is_empty()
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-        if !is_name || (values.is_empty() && name != "save") {
+        if !is_name || (values.is_empty() && !LISTS.contains(&name.as_str())) {
             return Err(refused("expected a directive of Redis, a space and a value"));
         }
         let is_damaged = !is_exact && text.contains(char::REPLACEMENT_CHARACTER);

@@ -37,7 +37,8 @@ means bytes.
 const CLUSTER: &str = "
 ## Choose the cluster
 
-The default addresses are those of `raftcache dev`. For a Redis or HTTP port, the error names the right port.
+The default addresses are those of `raftcache dev`. On a host with an installed node, a command without an address
+[asks that node](../operate/deploy.md#run-commands-on-a-host). For a Redis or HTTP port, the error names the right port.
 
 `shard add`, `shard remove`, `shard split-hot`, `node drain`, `replicas set`, `rebalance` and `leader transfer` wait for completion. If their
 node stops, they switch to another address. If no node replies within `--timeout-ms`, they exit with code 3. The cluster

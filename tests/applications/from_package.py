@@ -15,7 +15,7 @@ sys.path[1:1] = [str(Path(__file__).resolve().parents[1] / "libraries"), str(Pat
 
 from failover.deployments import eventually
 from failover.wire import Connection, ErrorReply, fields, info_fields
-from hosts import ADDRESSES, NAMES, network
+from hosts import ADDRESSES, NAMES, SPARE, SPARE_NAME, Network, network
 from namespaces import NAMESPACES
 from programs import Unavailable, require, spawned
 
@@ -32,6 +32,7 @@ tls-ca-cert-file old/ca.crt
 maxmemory 100mb
 maxmemory-policy volatile-lru
 notify-keyspace-events Ex
+unixsocket /run/redis/redis.sock
 user default off
 user shop on ">secret" ~shop:* &* +@all
 """
@@ -96,6 +97,22 @@ def fail_over_behind_the_proxy(hosts, tls, login):
         assert_equal(ask("127.0.0.1", 6380, tls, login, "GET b"), "6380")
 
 
+def assert_commands_find_the_node(hosts: Network, host: str) -> None:
+    hosts.at(host, "raftcache status; raftcache node list")
+    stranger = "setpriv --reuid nobody --regid nogroup --clear-groups raftcache"
+    assert "Use sudo" in hosts.at(host, f"{stranger} health; ! {stranger} status 2>&1")
+
+
+def add_a_host(hosts: Network, host: str, flags: str = "") -> None:
+    # An edit on a deployed host must not stop the addition.
+    hosts.at(ADDRESSES[0], "echo '# mine' >> /etc/raftcache/node.toml")
+    hosts.shell("\n".join(re.findall(r"(?m)^  (.*)", hosts.shell(f"raftcache init --add {flags} {host}"))))
+    assert f"{host}:8080" in hosts.shell(". raftcache-cluster/env; raftcache node list --json")
+    assert_healthy(hosts)
+    assert_commands_find_the_node(hosts, host)
+    hosts.shell("haproxy -c -f raftcache-cluster/haproxy.cfg")
+
+
 def a_cluster_by_the_printed_commands(hosts):
     init = f"raftcache init --maxmemory 100MiB {' '.join(ADDRESSES)}"
     commands = re.findall(r"(?m)^  (.*)", hosts.shell(init))
@@ -103,6 +120,7 @@ def a_cluster_by_the_printed_commands(hosts):
     print("\n".join([init, *commands]), hosts.shell("\n".join(commands)).splitlines()[-1], sep="\n")
     assert_healthy(hosts)
     assert_private_secrets(hosts)
+    assert_commands_find_the_node(hosts, ADDRESSES[1])
     files = hosts.directory / "raftcache-cluster"
     tls, login = ssl.create_default_context(cafile=files / "ca.crt"), f"AUTH {(files / 'password').read_text()}"
     for host in ADDRESSES:
@@ -116,6 +134,8 @@ def a_cluster_by_the_printed_commands(hosts):
     # Starts the killed node, and changes no file.
     hosts.shell("raftcache-cluster/deploy.sh")
     assert_equal([hosts.at(host, FILES) for host in ADDRESSES], before)
+    add_a_host(hosts, SPARE)
+    assert_equal(ask(SPARE, 6379, tls, login, "GET b"), "6380")
 
 
 def a_converted_cache_after_failures(hosts):
@@ -155,6 +175,8 @@ def a_converted_cache_after_failures(hosts):
             subscriber.ask("SUBSCRIBE __keyevent@0__:expired")
             client.ask("SET shop:cart 1 PX 1000")
             assert_equal(subscriber.read()[-1], "shop:cart")
+    assert "as --ca" in hosts.shell(f"raftcache init --add {SPARE_NAME}", code=2)
+    add_a_host(hosts, SPARE_NAME, "--ca old")
 
 
 def main(package):

@@ -15,6 +15,8 @@ from programs import Unavailable, spawned
 STAND_INS = Path(__file__).resolve().parent / "stand_ins"
 ADDRESSES = ["10.77.0.1", "10.77.0.2", "10.77.0.3"]
 NAMES = ["one.test", "two.test", "three.test"]
+# A host that no cluster begins with.
+SPARE, SPARE_NAME = "10.77.0.4", "four.test"
 COMMAND_S = 180
 BOOT = """
 set -e
@@ -53,7 +55,7 @@ class Network:
         return subprocess.run(command, env=self.env, stdout=subprocess.PIPE, text=True, timeout=COMMAND_S, check=True).stdout
 
     def boot(self, stack, number, package):
-        address, name, disk = ADDRESSES[number], NAMES[number], self.directory / f"disk{number}"
+        address, name, disk = [*ADDRESSES, SPARE][number], [*NAMES, SPARE_NAME][number], self.directory / f"disk{number}"
         disk.mkdir()
         unshare = ["unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
         host = stack.enter_context(spawned([*unshare, "sh", "-c", BOOT, "boot", name, STAND_INS, package], cwd=disk, stdout=subprocess.PIPE))
@@ -73,14 +75,14 @@ def network(directory, package):
     if Path("/etc/raftcache").exists():
         raise Unavailable("the hosts would inherit this machine's /etc/raftcache")
     made = Network(directory)
-    lines = [f"{address} {name}\n" for address, name in zip(ADDRESSES, NAMES, strict=True)]
+    lines = [f"{address} {name}\n" for address, name in zip([*ADDRESSES, SPARE], [*NAMES, SPARE_NAME], strict=True)]
     (directory / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
     with ExitStack() as stack:
         made.shell("ip link add lan up type bridge; ip address add 10.77.0.100/24 dev lan")
         stack.callback(made.shell, "ip link delete lan")
         made.shell("mount --bind hosts /etc/hosts")
         stack.callback(made.shell, "umount /etc/hosts")
-        for number in range(len(ADDRESSES)):
+        for number in range(len(ADDRESSES) + 1):
             made.boot(stack, number, package)
         # The operator runs the packaged program too.
         (directory / "bin").symlink_to("disk0/usr/bin")

@@ -1,6 +1,9 @@
 //! `raftcache init`: its files, the conversion of a `redis.conf`, and the settings that it relies on.
 //! `make test-package` starts three hosts from the package.
 
+mod carried_over;
+mod real_servers;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -36,12 +39,17 @@ impl Scratch {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    /// Runs `raftcache` with the words of `line`. Returns both outputs, on one line.
+    /// `raftcache` with the words of `line`.
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(raftcache_test_support::binary());
+        command.args(line.split(' ')).current_dir(&self.0).env_clear();
+        command
+    }
+
+    /// Returns both outputs, on one line.
     #[track_caller]
     fn run(&self, line: &str, code: i32) -> String {
-        let mut command = Command::new(raftcache_test_support::binary());
-        let output =
-            command.args(line.split(' ')).current_dir(&self.0).env_clear().output().unwrap();
+        let output = self.command(line).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}: {said}");
         Vec::from_iter(said.split_whitespace()).join(" ")
@@ -186,6 +194,55 @@ fn nothing_is_overwritten_and_a_failure_leaves_nothing() {
 }
 
 #[test]
+fn an_added_host_gets_the_ca_the_passwords_and_the_edits_of_the_cluster() {
+    let scratch = Scratch::with(&[]);
+    scratch.run("cert create --dir other", 0);
+    scratch.run(&format!("init --store --zones a,b,c {HOSTS}"), 0);
+    for (file, old, new) in
+        [("haproxy.cfg", ":6380", ":7000"), ("nodes/10.0.0.3/node.toml", ":6379", ":7001")]
+    {
+        let file = format!("raftcache-cluster/{file}");
+        fs::write(scratch.path(&file), scratch.read(&file).replace(old, new)).unwrap();
+    }
+    let before = scratch.tree();
+    for (arguments, problem) in [
+        ("--zones a 10.0.0.2", "twice"),
+        ("10.0.0.4", "give --zones"),
+        ("--zones a --ca other 10.0.0.4", "not the CA"),
+        ("--zones a --dir other 10.0.0.4", "no directory of init"),
+        ("--zones a, 10.0.0.4,10.0.0.5", "node 5 would not start"),
+        ("--zones a --cache 10.0.0.4", "cannot be used with"),
+    ] {
+        assert_has(&scratch.run(&format!("init --add {arguments}"), 2), &[problem]);
+        assert!(scratch.tree() == before, "{arguments}");
+    }
+    let said = scratch.run("init --add --zones a,b 10.0.0.4 five.example", 0);
+    assert_has(&said, &["deploy.sh --only 10.0.0.4,five.example"]);
+    let (fifth, after) = ("raftcache-cluster/nodes/five.example", scratch.tree());
+    assert_has(
+        &scratch.settings(fifth),
+        &["id = 5 ", "zone = \"b\"", "\"0.0.0.0:7001\"", "\"five.example:7001\"", "noeviction"],
+    );
+    assert_has(&scratch.settings(fifth), &["expected_nodes = 3 ", "\"10.0.0.1:9001\", "]);
+    for name in ["ca.crt", "password", "sentinel-password"] {
+        let [old, new] = [NODE, fifth].map(|node| &after[&scratch.path(node).join(name)]);
+        assert_eq!(old, new, "{name}");
+    }
+    let proxy = scratch.read("raftcache-cluster/haproxy.cfg");
+    assert_has(
+        &proxy,
+        &[":7000", "master4 10.0.0.4:27101", "ready/node5", "node5 five.example:8081"],
+    );
+    assert_eq!(proxy.matches("    server ").count(), 15);
+    assert_has(&scratch.read("raftcache-cluster/env"), &["3:8080,10.0.0.4:8080,five.example:8080"]);
+    let changed = before.keys().filter(|path| before[*path] != after[*path]);
+    assert_eq!(
+        Vec::from_iter(changed.map(|path| path.file_name().unwrap())),
+        ["env", "haproxy.cfg"]
+    );
+}
+
+#[test]
 fn the_proxy_has_the_tested_settings_of_the_example() {
     let scratch = Scratch::with(&[]);
     scratch.run(&format!("init --cache {HOSTS}"), 0);
@@ -200,7 +257,7 @@ fn the_proxy_has_the_tested_settings_of_the_example() {
 
 const REDIS_CONF: &str = "# Speicher f\u{fc}r Sitzungen\nbind 127.0.0.1 -::1\nport 6380\nmaxmemory 1gb\n\tMaxMemory  512m \n\
     maxmemory-policy Volatile-LFU\nrequirepass \"a b\\x23\\\"c\"\nnotify-keyspace-events \"Exm\"\nsave \"\"\n\
-    masterauth hunter2\nrename-command CONFIG hunter2\nhz 10\ntimeout 300\n";
+    masterauth hunter2\nhz 10\nloglevel notice\n";
 
 #[test]
 fn a_redis_conf_converts_also_as_windows_saves_it() {
@@ -213,10 +270,7 @@ fn a_redis_conf_converts_also_as_windows_saves_it() {
         let scratch = Scratch::with(&[("redis.conf", bytes)]);
         let said = scratch.convert("--cache", 0);
         let (_, left) = said.split_once("Left:").unwrap();
-        assert_has(
-            left,
-            &["port 6380", "\"m\"", "masterauth", "rename-command", "hz", "clients.idle_timeout"],
-        );
+        assert_has(left, &["port 6380", "\"m\"", "masterauth", "hz", "log.filter"]);
         assert!(!said.contains("hunter2") && !said.contains("a b#"), "{said}");
         assert_eq!(scratch.read(&format!("{NODE}/password")), "a b#\"c\n");
         assert_has(
@@ -295,7 +349,8 @@ fn a_line_that_cannot_be_carried_over_is_named_without_its_password() {
         (b"user shop on\nuser shop off", "line 2: user: the name shop is taken"),
         (b"aclfile absent.acl", "cannot find"),
         (b"include redis.conf", "includes itself"),
-        (b"sentinel monitor mymaster 10.0.0.1 6379 2", "file of a Sentinel"),
+        (b"sentinel monitor mymaster", "expected monitor, a name"),
+        (b"rename-command hunter2", "expected a command"),
         (b"# port 6379", "no directive"),
     ] {
         let scratch = Scratch::with(&[("redis.conf", conf)]);
