@@ -15,6 +15,7 @@ use toml::{Table, Value};
 use x509_parser::extensions::GeneralName;
 
 use super::directory::{self, DEPLOY_SCRIPT};
+use super::haproxy;
 use super::hosts::{self, Host};
 use super::plan::{GRPC_PORT, PEER_PORT};
 
@@ -96,30 +97,6 @@ impl Node {
         });
         Ok(names.collect())
     }
-
-    /// Repeats each `server` line of this node for the node `id` on `host`, unless the file has that line.
-    fn with_servers_for(&self, proxy: &str, id: i64, host: &Host) -> String {
-        let [old_address, new_address] = [&self.host, host].map(|host| host.address_prefix());
-        let renamed = |word: &str| {
-            let stem = word.strip_suffix(&self.id.to_string());
-            match stem.filter(|stem| ["master", "any", "node", "ready/node"].contains(stem)) {
-                Some(stem) => format!("{stem}{id}"),
-                None if word == self.host.name => host.name.clone(),
-                None => word.replace(&old_address, &new_address),
-            }
-        };
-        let mut text = String::new();
-        for line in proxy.lines() {
-            text += &format!("{line}\n");
-            let words = Vec::from_iter(line.split_whitespace());
-            if matches!(words[..], ["server", _, address, ..] if address.starts_with(&old_address))
-            {
-                let added = Vec::from_iter(words.into_iter().map(renamed)).join(" ");
-                text.extend((!proxy.contains(&added)).then(|| format!("    {added}\n")));
-            }
-        }
-        text
-    }
 }
 
 fn section<'a>(settings: &'a mut Table, name: &str) -> Result<&'a mut Table, Error> {
@@ -164,13 +141,12 @@ impl Addition<'_> {
             Vec::from_iter(all.iter().map(|host| host.address(model.port("peer", PEER_PORT))));
         let certificates = self.certificates(model, &hosts)?;
         let staged = tempfile::Builder::new().prefix(".raftcache-init-").tempdir_in(self.dir)?;
-        let mut proxy = read(&self.dir.join("haproxy.cfg"))?;
+        let proxy = self.proxy(model.id + 1, &hosts)?;
         let added = Vec::from_iter((model.id + 1..).zip(&hosts));
-        // Each line goes directly behind that of the model.
-        for &(id, host) in added.iter().rev() {
+        for &(id, host) in &added {
             let dir = directory::create_node(staged.path(), host)?;
             write_new(&dir.join("node.toml"), model.settings_for(id, host, &seeds)?, PUBLIC)?;
-            write_new(&dir.join("ca.crt"), &certificates.ca, PUBLIC)?;
+            write_new(&dir.join("ca.crt"), &certificates.nodes_ca, PUBLIC)?;
             write_new(&dir.join("node.crt"), &certificates.node, PUBLIC)?;
             write_new(&dir.join("node.key"), &certificates.node_key, PRIVATE)?;
             for file in model.dir.read_dir()? {
@@ -181,11 +157,6 @@ impl Addition<'_> {
             }
             directory::check(&dir, true)
                 .map_err(|problem| Error::Usage(format!("node {id} would not start: {problem}")))?;
-            proxy = model.with_servers_for(&proxy, id, host);
-            if !proxy.contains(&host.address_prefix()) {
-                let model = &model.host.name;
-                bail!(Error::Usage(format!("haproxy.cfg has no server line of {model} to copy")));
-            }
         }
         let is_other = |line: &&str| !line.starts_with("export RAFTCACHE_ADDR=");
         let env = read(&self.dir.join("env"))?;
@@ -205,6 +176,21 @@ impl Addition<'_> {
         }
         fs::File::open(self.dir.join("nodes"))?.sync_all()?;
         Ok(added.into_iter().map(|(id, host)| (id, host.name.clone())).collect())
+    }
+
+    fn proxy(&self, first_id: i64, hosts: &[Host]) -> Result<String, Error> {
+        let old = read(&self.dir.join("haproxy.cfg"))?;
+        let new = haproxy::with_hosts(&old, first_id, hosts);
+        if let Some(line) = old.lines().find(|line| !new.contains(line)) {
+            return Err(Error::Usage(format!(
+                "haproxy.cfg has a node that nodes/ lacks, so the id {first_id} may be taken: {}",
+                line.trim()
+            )));
+        }
+        match hosts.iter().all(|host| new.contains(&host.address_prefix())) {
+            true => Ok(new),
+            false => Err(Error::Usage("haproxy.cfg has no server line to copy".to_owned())),
+        }
     }
 
     fn certificates(
