@@ -223,6 +223,7 @@ impl FakeService for Fake {
             node: NodeId(1),
             version: "0.1.0".to_owned(),
             build: None,
+            unix_ms: None,
             ready,
             stops: ShutdownPhase::No,
             not_ready_because: if ready { vec![] } else { vec!["forming".to_owned()] },
