@@ -97,7 +97,7 @@ fn write_files(dir: &Path, final_name: &str, plan: &Plan) -> anyhow::Result<()> 
         ("users.acl", users.as_bytes(), PRIVATE),
         ("node.crt", certificates.node.as_bytes(), PUBLIC),
         ("node.key", certificates.node_key.as_bytes(), PRIVATE),
-        ("ca.crt", certificates.ca.as_bytes(), PUBLIC),
+        ("ca.crt", certificates.nodes_ca.as_bytes(), PUBLIC),
     ];
     for (host, id) in plan.hosts.iter().zip(1..) {
         let node_dir = create_node(dir, host)?;

@@ -192,6 +192,118 @@ fn a_refused_cert_create_changes_no_file() {
     assert_eq!(shell(dir.path(), "grep -r '' ."), before);
 }
 
+/// Runs each line with the functions of `company_cas.sh`, in a directory of its own. Reports all that fail.
+fn assert_with_cas(cases: &[(&str, i32, &str)]) {
+    let failure = |(line, code, text): &(&str, i32, &str)| {
+        let dir = tempfile::tempdir().unwrap();
+        let ended = shell(dir.path(), &format!("{}\n{line}", include_str!("company_cas.sh")));
+        let wrote = ["a/node.key", "a/cluster"].iter().any(|it| dir.path().join(it).exists());
+        let is_right = ended.0 == *code && ended.1.contains(text) && wrote == (*code == 0);
+        (!is_right).then(|| format!("{line}: {ended:?}"))
+    };
+    let failures = Vec::from_iter(cases.iter().filter_map(failure));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn the_ca_of_a_company_gives_certificates_that_verify() {
+    if !is_installed("openssl") {
+        return;
+    }
+    let constrained = "ca a /CN=a -addext 'nameConstraints=permitted;DNS:example.com,permitted;DNS:internal' && issue a";
+    assert_with_cas(&[
+        ("ca a /DC=com/DC=example/OU=a/OU=b/CN=a && issue a", 0, "OK"),
+        ("ca a /O=a+OU=b/CN=a && issue a", 0, "OK"),
+        // TeletexString, BMPString and NumericString.
+        ("ca a /L=Zürich/O=Пример/INN=123456789012 && issue a", 0, "OK"),
+        (
+            "mkdir a && openssl genrsa -traditional -out a/ca.key 2048 && ca a /CN=a && issue a",
+            0,
+            "OK",
+        ),
+        (
+            "mkdir a && openssl ecparam -genkey -name secp384r1 -out a/ca.key && ca a /CN=a && issue a",
+            0,
+            "OK",
+        ),
+        (
+            "mkdir a && openssl genpkey -algorithm ed25519 -out a/ca.key && ca a /CN=a && issue a",
+            0,
+            "OK",
+        ),
+        // The strict mode refuses such a CA itself.
+        (
+            "ca a /CN=a -addext subjectKeyIdentifier=none -addext authorityKeyIdentifier=none && STRICT=-verbose issue a",
+            0,
+            "OK",
+        ),
+        ("ca root /CN=root && below root b && below b a && issue a", 0, "OK"),
+        // The nodes trust only the CA that signs.
+        (
+            "ca root /CN=root && below root a && issue a && cmp a/own.crt a/cluster/nodes/*/ca.crt",
+            0,
+            "OK",
+        ),
+        (
+            "ca root /CN=root -days 10 && below root a && issue a && ! openssl x509 -in a/node.crt -checkend 950400",
+            0,
+            "expire with their CA",
+        ),
+        (constrained, 0, "the CA forbids localhost,"),
+    ]);
+}
+
+#[test]
+fn a_ca_whose_certificates_would_not_verify_is_refused() {
+    if !is_installed("openssl") {
+        return;
+    }
+    let outside =
+        "ca root /CN=root -addext 'nameConstraints=permitted;DNS:example.org' && below root a";
+    let forged = "ca root /CN=root -addext subjectKeyIdentifier=01 && ca twin /CN=root -addext subjectKeyIdentifier=01 \
+        && below twin a && cat root/ca.crt a/own.crt > a/ca.crt && issue a";
+    let dated = |from, to| {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(to, 1, 1);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let (root, key) = (params.self_signed(&key).unwrap().pem(), key.serialize_pem());
+        format!(
+            "mkdir root && cd root && echo '{root}' | tee ca.crt own.crt > root.crt && echo '{key}' > ca.key && cd .. && below root a && issue a"
+        )
+    };
+    assert_with_cas(&[
+        (
+            "ca root /CN=root && below root a && cp a/own.crt a/ca.crt && issue a",
+            2,
+            "ca.crt lacks \"CN=root\"",
+        ),
+        (&format!("{outside} && issue a"), 2, "forbid a.example.com, node.raftcache.internal"),
+        (
+            &format!("{outside} && raftcache init --ca a --dir a/cluster a.example.org"),
+            2,
+            "forbid node.raftcache.internal",
+        ),
+        ("ca a /CN=a -addext keyUsage=digitalSignature && issue a", 2, "keyCertSign"),
+        ("ca a /CN=a -addext extendedKeyUsage=serverAuth && issue a", 2, "clientAuth"),
+        ("ca a /CN=a -addext extendedKeyUsage=clientAuth && issue a", 2, "serverAuth"),
+        (
+            "ca a /CN=a -addext 1.2.3.4=critical,ASN1:NULL && issue a",
+            2,
+            "critical extension 1.2.3.4",
+        ),
+        (
+            "ca root /CN=root -addext basicConstraints=CA:true,pathlen:0 && below root a && issue a",
+            2,
+            "allows 0 CAs",
+        ),
+        (forged, 2, "would not verify"),
+        (&dated(2001, 2002), 2, "expired on 2002-01-01"),
+        (&dated(2200, 2201), 2, "not valid before"),
+    ]);
+}
+
 fn shows_only_ports_progress_and_examples(dev: &Dev) {
     let out = dev.process.out();
     let (head, examples) = out.split_once("\n\n").unwrap();

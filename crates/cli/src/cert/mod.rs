@@ -1,5 +1,7 @@
 //! `raftcache cert`: a certificate authority (CA), and certificates for nodes and clients.
 
+mod authority;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -8,16 +10,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::pem::{EncodeConfig, LineEnding, Pem, encode_config};
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::tls::NODE_NAME;
-use raftcache_client::shared::pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    KeyPair, KeyUsagePurpose,
 };
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 
+use self::authority::Authority;
 use crate::exit::Error;
 
 const DAY_S: u64 = 24 * 60 * 60;
@@ -44,7 +46,8 @@ enum Command {
     /// Create certificates for nodes and clients, and a CA unless the directory has one. Overwrites nothing.
     ///
     /// The certificates use ECDSA P-256, and their keys get mode 0600. The CA is `ca.crt` and `ca.key`; no certificate
-    /// outlives it. If a file to write exists, the command writes nothing and exits with 2.
+    /// outlives it. For an intermediate CA, `ca.crt` also holds the chain up to its root. If a certificate would not
+    /// verify, or a file to write exists, the command writes nothing and exits with 2.
     ///
     /// Repeat `--node`, `--host` and `--client`, or separate values with commas. A name has at most 64 letters, digits
     /// and `. _ - @`; a host may be `*.DOMAIN`. `--client` does not create the user. A command that only adds clients
@@ -110,11 +113,6 @@ struct Issued {
     summary: String,
 }
 
-struct Authority {
-    issuer: Issuer<'static, KeyPair>,
-    expires_s: u64,
-}
-
 /// The subject and validity of a certificate. Times are Unix seconds.
 fn params(common_name: &str, now_s: u64, expires_s: u64) -> CertificateParams {
     let time = |unix_s| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_s);
@@ -140,63 +138,38 @@ fn read_ca_file(dir: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-impl Authority {
-    fn generate(now_s: u64, days: u16) -> anyhow::Result<(Authority, Issued)> {
-        // Verifiers find an issuer by its subject, and trust two CAs during a rotation.
-        let name = format!("raftcache CA {:016x}", rand::random::<u64>());
-        let expires_s = now_s + u64::from(days.max(CA_DAYS_MIN)) * DAY_S;
-        let mut params = params(&name, now_s, expires_s);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = new_key()?;
-        let issued = Issued {
-            stem: "ca".to_owned(),
-            certificate_pem: params.self_signed(&key)?.pem(),
-            key_pem: key.serialize_pem(),
-            summary: format!(
-                "a new CA, whose key no node needs; expires {}",
-                params.not_after.date()
-            ),
-        };
-        Ok((Authority { issuer: Issuer::new(params, key), expires_s }, issued))
-    }
+fn to_pem<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> String {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    let blocks = certificates.into_iter().map(|der| Pem::new("CERTIFICATE", der.to_vec()));
+    blocks.map(|block| encode_config(&block, config)).collect()
+}
 
-    /// During a rotation `ca.crt` holds several CAs. The one that matches `ca.key` signs.
-    fn load(dir: &Path, now_s: u64) -> anyhow::Result<Authority> {
-        let key = pem::private_key(&read_ca_file(dir, "ca.key")?).context("ca.key")?;
-        let key = KeyPair::try_from(&key).context(
-            "ca.key is not an RSA, P-256, P-384 or Ed25519 key in PKCS#8, as `openssl pkey` writes it",
-        )?;
-        for der in pem::certificates(&read_ca_file(dir, "ca.crt")?).context("ca.crt")? {
-            let (_, parsed) = x509_parser::parse_x509_certificate(&der).context("ca.crt")?;
-            if *parsed.public_key().subject_public_key.data != *key.public_key_raw() {
-                continue;
-            }
-            ensure!(parsed.is_ca(), "ca.crt is not the certificate of a CA");
-            let expires = parsed.validity().not_after;
-            let expires_s = u64::try_from(expires.timestamp()).unwrap_or(0);
-            ensure!(now_s < expires_s, "ca.crt expired on {}", expires.to_datetime().date());
-            let issuer = Issuer::from_ca_cert_der(&der, key).context("ca.crt")?;
-            return Ok(Authority { issuer, expires_s });
-        }
-        Err(anyhow!("ca.key does not match ca.crt"))
-    }
+fn new_ca(now_s: u64, days: u16) -> anyhow::Result<Issued> {
+    // Verifiers find an issuer by its subject, and trust two CAs during a rotation.
+    let name = format!("raftcache CA {:016x}", rand::random::<u64>());
+    let mut params = params(&name, now_s, now_s + u64::from(days.max(CA_DAYS_MIN)) * DAY_S);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let key = new_key()?;
+    Ok(Issued {
+        stem: "ca".to_owned(),
+        certificate_pem: params.self_signed(&key)?.pem(),
+        key_pem: key.serialize_pem(),
+        summary: format!("a new CA, whose key no node needs; expires {}", params.not_after.date()),
+    })
+}
 
-    fn sign(
-        &self,
+impl Issued {
+    fn new(
+        authority: &Authority,
         stem: String,
-        mut params: CertificateParams,
+        params: CertificateParams,
         purpose: &str,
     ) -> anyhow::Result<Issued> {
-        // Strict verifiers, such as Python 3.13, need both key identifiers and the key usage.
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // A node is a client of its peers.
-        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
-        let key = new_key()?;
-        let certificate_pem = params.signed_by(&key, &self.issuer)?.pem();
         let summary = format!("{purpose}; expires {}", params.not_after.date());
+        let key = new_key()?;
+        let own = authority.issue(params, &key)?;
+        let certificate_pem = to_pem(std::iter::once(&own).chain(authority.intermediates()));
         Ok(Issued { stem, certificate_pem, key_pem: key.serialize_pem(), summary })
     }
 }
@@ -209,22 +182,60 @@ impl CreateArgs {
         self.nodes.iter().map(|name| Some(name.as_str())).chain(shared).collect()
     }
 
-    fn issue(&self, has_ca: bool) -> anyhow::Result<Vec<Issued>> {
+    /// The names in the certificate of `node`, beside [`NODE_NAME`]. Only the local ones may be left out.
+    fn hosts_of(&self, node: Option<&str>, authority: &Authority) -> anyhow::Result<Vec<String>> {
+        let mut needed = self.hosts.clone();
+        needed.extend(node.and_then(|name| host(name).ok()));
+        let mut hosts = BTreeSet::from(LOCAL_HOSTS.map(str::to_owned));
+        hosts.extend(needed.iter().cloned());
+        needed.push(NODE_NAME.to_owned());
+        let key = new_key()?;
+        let forbidden = authority.forbidden(&needed, &key)?;
+        ensure!(
+            forbidden.is_empty(),
+            "its name constraints forbid {}; a node needs its hosts and {NODE_NAME}",
+            forbidden.join(", ")
+        );
+        let forbidden = authority.forbidden(&LOCAL_HOSTS.map(str::to_owned), &key)?;
+        if !forbidden.is_empty() {
+            let names = forbidden.join(", ");
+            eprintln!("warning: the CA forbids {names}, so clients cannot use that for a node");
+        }
+        Ok(hosts.into_iter().filter(|host| !forbidden.contains(host)).collect())
+    }
+
+    /// A new CA comes first among the certificates.
+    fn issue(&self, has_ca: bool) -> anyhow::Result<(Authority, Vec<Issued>)> {
         let now_s = SystemClock.wall_ms() / 1000;
-        let (authority, mut issued) = if has_ca {
-            let authority = Authority::load(&self.dir, now_s).map_err(|error| {
-                Error::Usage(format!("cannot use the CA in {}: {error:#}", self.dir.display()))
-            })?;
-            (authority, Vec::new())
-        } else {
-            let (authority, own) = Authority::generate(now_s, self.days)?;
-            (authority, vec![own])
-        };
-        let expires_s = authority.expires_s.min(now_s + u64::from(self.days) * DAY_S);
+        if !has_ca {
+            let ca = new_ca(now_s, self.days)?;
+            let authority =
+                Authority::new(ca.certificate_pem.as_bytes(), ca.key_pem.as_bytes(), now_s)?;
+            let mut issued = self.issue_from(&authority, has_ca, now_s)?;
+            issued.insert(0, ca);
+            return Ok((authority, issued));
+        }
+        let issued = read_ca_file(&self.dir, "ca.key").and_then(|key| {
+            let authority = Authority::new(&read_ca_file(&self.dir, "ca.crt")?, &key, now_s)?;
+            let issued = self.issue_from(&authority, has_ca, now_s)?;
+            Ok((authority, issued))
+        });
+        let dir = self.dir.display();
+        Ok(issued
+            .map_err(|error| Error::Usage(format!("cannot use the CA in {dir}: {error:#}")))?)
+    }
+
+    fn issue_from(
+        &self,
+        authority: &Authority,
+        has_ca: bool,
+        now_s: u64,
+    ) -> anyhow::Result<Vec<Issued>> {
+        let wanted_s = now_s + u64::from(self.days) * DAY_S;
+        let expires_s = authority.expires_s.min(wanted_s);
+        let mut issued = Vec::new();
         for name in self.node_names(has_ca) {
-            let mut hosts = BTreeSet::from(LOCAL_HOSTS.map(str::to_owned));
-            hosts.extend(self.hosts.iter().cloned().chain(name.and_then(|name| host(name).ok())));
-            let mut hosts = Vec::from_iter(hosts);
+            let mut hosts = self.hosts_of(name, authority)?;
             let purpose = format!("a node at {}", hosts.join(", "));
             hosts.push(NODE_NAME.to_owned());
             let stem = name.unwrap_or("node");
@@ -234,11 +245,15 @@ impl CreateArgs {
             let mut params = params(&common_name, now_s, expires_s);
             params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-            issued.push(authority.sign(stem.to_owned(), params, &purpose)?);
+            issued.push(Issued::new(authority, stem.to_owned(), params, &purpose)?);
         }
         for user in BTreeSet::from_iter(&self.clients) {
             let (stem, purpose) = (format!("client-{user}"), format!("the user {user}"));
-            issued.push(authority.sign(stem, params(user, now_s, expires_s), &purpose)?);
+            issued.push(Issued::new(authority, stem, params(user, now_s, expires_s), &purpose)?);
+        }
+        if expires_s < wanted_s {
+            let days = (expires_s - now_s) / DAY_S;
+            eprintln!("warning: the certificates expire with their CA, in {days} days");
         }
         Ok(issued)
     }
@@ -246,7 +261,7 @@ impl CreateArgs {
     /// Writes nothing if one of the files exists.
     fn create(&self) -> anyhow::Result<Vec<Issued>> {
         let has_ca = ["ca.crt", "ca.key"].iter().any(|name| self.dir.join(name).exists());
-        let issued = self.issue(has_ca)?;
+        let (_, issued) = self.issue(has_ca)?;
         let mut files = Vec::new();
         for Issued { stem, certificate_pem, key_pem, .. } in &issued {
             files.push((self.dir.join(format!("{stem}.key")), key_pem, PRIVATE));
@@ -278,7 +293,10 @@ pub fn create_for_localhost(dir: &Path) -> anyhow::Result<()> {
 
 /// The PEM files of a cluster whose nodes share one certificate.
 pub struct ClusterCertificates {
+    /// The CAs that clients trust. A private key may stand beside them in `ca.crt`, and is left out.
     pub ca: String,
+    /// The CAs that nodes trust: none above the one that signs, because a company's root signs for others too.
+    pub nodes_ca: String,
     /// `None` if the CA existed.
     pub ca_key: Option<String>,
     pub node: String,
@@ -292,22 +310,16 @@ pub fn issue_for_cluster(
 ) -> anyhow::Result<ClusterCertificates> {
     let (dir, nodes, clients) = (ca_dir.map(Path::to_owned).unwrap_or_default(), vec![], vec![]);
     let args = CreateArgs { dir, nodes, hosts, clients, days: DAYS_DEFAULT };
-    let mut issued = args.issue(ca_dir.is_some())?;
+    let (authority, mut issued) = args.issue(ca_dir.is_some())?;
     let node =
         issued.pop().expect("without names of nodes, the last one is the shared certificate");
-    let (ca, ca_key) = match issued.pop() {
-        Some(new) => (new.certificate_pem, Some(new.key_pem)),
-        None => (certificates_in(&read_ca_file(&args.dir, "ca.crt")?).context("ca.crt")?, None),
-    };
-    Ok(ClusterCertificates { ca, ca_key, node: node.certificate_pem, node_key: node.key_pem })
-}
-
-/// The certificates of a PEM text alone. A private key may stand beside them, and must not be handed out.
-fn certificates_in(file: &[u8]) -> Result<String, pem::Error> {
-    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
-    let blocks =
-        pem::certificates(file)?.into_iter().map(|der| Pem::new("CERTIFICATE", der.to_vec()));
-    Ok(blocks.map(|block| encode_config(&block, config)).collect())
+    Ok(ClusterCertificates {
+        ca: to_pem(&authority.bundle),
+        nodes_ca: to_pem(&authority.without_ancestors()?),
+        ca_key: issued.pop().map(|new| new.key_pem),
+        node: node.certificate_pem,
+        node_key: node.key_pem,
+    })
 }
 
 pub fn run(args: CertArgs) -> anyhow::Result<()> {
