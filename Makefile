@@ -230,7 +230,7 @@ fuzz: ## Coverage-guided random input for every parser, FUZZ_S seconds each (600
 	@FUZZ_S="$(FUZZ_S)" $(call with,CARGO) tests/fuzz/guided/run.sh $(FUZZ_TARGETS)
 
 ##@ Test with other programs
-.PHONY: test-libraries test-grpc test-applications test-package test-monitoring test-console test-chart test-kubernetes
+.PHONY: test-libraries test-grpc test-applications test-package test-proxy test-monitoring test-console test-chart test-kubernetes
 
 test-libraries: PROFILE = dev
 test-libraries: ## Run Redis client libraries while leaders are killed: docs/reference/libraries.md
@@ -252,6 +252,11 @@ test-package: ## Take three hosts in namespaces from the Debian package to a hea
 	@$(SERVER)
 	packages="$$(DPKG_DEB_COMPRESSOR_LEVEL=0 $(call with,CARGO) deploy/package.sh "$$binary" "$(RUN_DIR)/package")"
 	exec python3 -B tests/applications/from_package.py "$$(echo "$$packages" | tail -n 1)"
+
+test-proxy: PROFILE = dev
+test-proxy: ## Run HAProxy before a node that pauses, dies or moves, and with 10,000 clients; wants root: docs/internals/testing.md
+	@$(SERVER)
+	exec python3 -B tests/applications/proxy.py "$$binary"
 
 test-monitoring: PROFILE = dev
 test-monitoring: ## Check alerts and dashboards with Prometheus (TIER=all: wait until alerts fire): docs/operate/monitoring.md

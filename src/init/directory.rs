@@ -11,11 +11,8 @@ use raftcache_cli::exit::Error;
 use raftcache_node::config::{self, Override, Sources};
 
 use super::hosts::Host;
-use super::node_toml;
-use super::plan::{
-    ADMIN_PASSWORD_FILE, ADMIN_USER, GRPC_PORT, HTTP_PORT, Plan, RESP_SENTINEL_PORT, SentinelLogin,
-    new_password,
-};
+use super::plan::{ADMIN_PASSWORD_FILE, ADMIN_USER, GRPC_PORT, Plan, SentinelLogin, new_password};
+use super::{haproxy, node_toml};
 
 const OWNER_ONLY: u32 = 0o700;
 pub(super) const DEPLOY_SCRIPT: &str = include_str!("deploy.sh");
@@ -87,7 +84,7 @@ fn write_files(dir: &Path, final_name: &str, plan: &Plan) -> anyhow::Result<()> 
         write_new(&dir.join("sentinel-password"), &sentinel_password, PRIVATE)?;
     }
     write_new(&dir.join("env"), environment(final_name, plan), PUBLIC)?;
-    write_new(&dir.join("haproxy.cfg"), haproxy(plan), PUBLIC)?;
+    write_new(&dir.join("haproxy.cfg"), haproxy::render(&plan.hosts), PUBLIC)?;
     write_new(&dir.join("deploy.sh"), DEPLOY_SCRIPT, OWNER_ONLY)?;
 
     let of_nodes = [
@@ -171,24 +168,5 @@ fn environment(dir: &str, plan: &Plan) -> String {
         "# Points the raftcache commands at this cluster. Correct the paths if you move the directory.\n{}{}",
         lines.concat(),
         address_variable(&plan.hosts, GRPC_PORT)
-    )
-}
-
-fn haproxy(plan: &Plan) -> String {
-    let (mut masters, mut fallbacks, mut checks) = (String::new(), String::new(), String::new());
-    let tls = "check-ssl ca-file ca.crt";
-    for (host, id) in plan.hosts.iter().zip(1..) {
-        let (data, http) = (host.address(RESP_SENTINEL_PORT), host.address(HTTP_PORT));
-        masters += &format!(
-            "    server master{id} {data} check port {HTTP_PORT} inter 100ms fall 1 rise 1 {tls}\n"
-        );
-        fallbacks += &format!("    server any{id} {data} backup track ready/node{id}\n");
-        checks += &format!("    server node{id} {http} check inter 200ms fall 1 rise 1 {tls}\n");
-    }
-    format!(
-        include_str!("haproxy.cfg.in"),
-        masters = masters,
-        fallbacks = fallbacks,
-        checks = checks
     )
 }

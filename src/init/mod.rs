@@ -8,6 +8,7 @@
 mod addition;
 mod conversion;
 mod directory;
+mod haproxy;
 mod hosts;
 mod node_toml;
 mod plan;

@@ -239,16 +239,22 @@ fn an_added_host_gets_the_ca_the_passwords_and_the_edits_of_the_cluster() {
 }
 
 #[test]
-fn the_proxy_has_the_tested_settings_of_the_example() {
+fn the_proxy_checks_each_host_with_tls_and_follows_names() {
     let scratch = Scratch::with(&[]);
-    scratch.run(&format!("init --cache {HOSTS}"), 0);
-    let (written, example) = (
-        scratch.read("raftcache-cluster/haproxy.cfg"),
-        raftcache_tidy::pages::read("deploy/haproxy.cfg"),
+    scratch.run("init --cache 10.0.0.1 fd00::2 node1.example", 0);
+    let written = scratch.read("raftcache-cluster/haproxy.cfg");
+    assert_has(
+        &written,
+        &[
+            "server node1 10.0.0.1:27101 tcp-ut 15s track master/node1\n",
+            "server any-node2 [fd00::2]:27101 tcp-ut 15s backup track ready/node2\n",
+            "server node3 ipv4@node1.example:8081\n",
+            "server node3-dns node1.example:27101 tcp-ut 15s track master/node3-dns resolvers dns",
+            "\nresolvers dns\n",
+        ],
     );
-    let is_setting = |line: &&str| !line.starts_with('#') && !line.starts_with("server ");
-    assert_has(&written, &Vec::from_iter(example.lines().map(str::trim).filter(is_setting)));
-    assert_eq!(written.matches("    server ").count(), 9);
+    assert_eq!(written.matches("    server ").count(), 16);
+    assert_eq!(written.matches("default-server check check-ssl ca-file ca.crt").count(), 2);
 }
 
 const REDIS_CONF: &str = "# Speicher f\u{fc}r Sitzungen\nbind 127.0.0.1 -::1\nport 6380\nmaxmemory 1gb\n\tMaxMemory  512m \n\
