@@ -140,6 +140,40 @@ async fn a_shard_stays_closed_through_a_restart_until_its_keys_are_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_into_an_open_shard_names_the_keys_that_clients_have_recreated() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    let fill = "for n = 1, 3000 do redis.call('SET', n, n) redis.call('RPUSH', 'long', string.rep(n, 200)) end \
+                redis.call('RPUSH', 'jobs', 'old') redis.call('SET', 'invoice', 90)";
+    let mut redis = connect(&cluster, 1).await;
+    redis::cmd("EVAL").arg(fill).arg(0).exec_async(&mut redis).await.unwrap();
+    lose_two_disks(&mut cluster).await;
+    raftcache(&cluster, 1, &["shard", "recover", "0", "--empty"]);
+    retried(&cluster, 1, "SET invoice 1".to_owned()).await.await.unwrap();
+    let mut redis = connect(&cluster, 1).await;
+    call(&mut redis, "RPUSH jobs new").await.unwrap();
+    let file = cluster.dir.path().join("differences");
+    let recover = |expected: &[&str]| {
+        let args = ["shard", "recover", "0", "--from=1", "--json"];
+        let output =
+            ask(&cluster, 1, &[&args[..], &["--differences", file.to_str().unwrap()]].concat());
+        assert_eq!(output.status.code(), Some(i32::from(!expected.is_empty())), "{output:?}");
+        let listed = std::fs::read_to_string(&file).unwrap();
+        assert_eq!(listed.lines().count(), expected.len(), "{listed}");
+        assert!(expected.iter().all(|key| listed.contains(&format!("\"{key}\""))), "{listed}");
+        let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        ["written", "present"].map(|count| json[count].as_u64().unwrap())
+    };
+    assert_eq!(recover(&["jobs", "invoice"]), [3_001, 0]);
+    for line in ["RENAME jobs jobs:new", "DEL invoice"] {
+        call(&mut redis, line).await.unwrap();
+    }
+    assert_eq!(recover(&[]), [2, 3_001]);
+    call(&mut redis, "LSET long 2999 other").await.unwrap();
+    assert_eq!(recover(&["long"]), [0, 3_002]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_cluster_keeps_its_keys_until_the_source_has_opened() {
     let _turn = half_a_turn().await;
     let follower = ProcessCluster::start(Shape { nodes: 1, shards: 1, ..Shape::new("wal") });

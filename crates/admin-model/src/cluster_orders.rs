@@ -111,6 +111,15 @@ pub struct SlotsOrder {
     pub dry_run: bool,
 }
 
+/// The keys of one batch of a recovery that already existed. `Admin::read_survivor` has their values.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PresentKeys {
+    /// The cursor at which the batch began.
+    pub next: u32,
+    /// Hashes, because the right to recover does not include that to read keys.
+    pub key_hashes: Vec<u64>,
+}
+
 /// Answer of `Admin::recover_shard`; the JSON of `raftcache shard recover --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShardRecovery {
@@ -123,6 +132,9 @@ pub struct ShardRecovery {
     pub written: u64,
     /// Keys that already existed: written since the loss, or by an earlier recovery.
     pub present: u64,
+    /// Where the `present` keys of this call are in the replica. Builds below level 6 list none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub present_keys: Vec<PresentKeys>,
     /// Keys that are too large for the shard.
     pub refused: u64,
     /// Keys evicted meanwhile by the shards that get the recovered keys.

@@ -37,8 +37,8 @@ pub use breaker_states::{BreakerState, BreakersPage, ClusterBreaker, KeyBreakerR
 pub use cache_limits::{EvictionOrder, EvictionPage, SHARD_MEMORY_METADATA, staying_shards};
 pub use causes::{Cause, Fault, FaultKind};
 pub use cluster_orders::{
-    Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, ShardRecovery,
-    SlotsOrder,
+    Change, LeaderOrder, NodeOrder, PresentKeys, RebalanceOrder, RecoverOrder, ShardOrder,
+    ShardRecovery, SlotsOrder,
 };
 pub use cluster_pages::{
     AlarmsPage, CheckPage, MigrationSummary, MoveSummary, MovesPage, NodeState, NodeSummary,

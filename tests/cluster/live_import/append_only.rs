@@ -45,7 +45,7 @@ async fn a_directory_of_each_server_arrives_whichever_file_is_named() {
         ours.run("FLUSHALL, FUNCTION FLUSH, SET counter mine");
         let path = source.dir.path().join("appendonlydir").join(name);
         let line = format!("import --from-file {}", path.display());
-        RunningCommand::start(&cluster, &line).expect(0, "1 keys existed and were kept").await;
+        RunningCommand::start(&cluster, &line).expect(1, "1 keys DIFFER").await;
         assert_eq!(ours.ask::<String>("GET counter"), "mine");
         let line = format!("{line} --replace --match count*");
         RunningCommand::start(&cluster, &line).expect(0, "copied 1 keys").await;

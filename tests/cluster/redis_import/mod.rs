@@ -2,6 +2,7 @@
 
 mod access;
 mod faults;
+mod rehearsal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
@@ -155,7 +156,7 @@ async fn every_type_arrives_with_its_ttl_and_existing_keys_stay() {
     lua(&mut theirs, ALL_TYPES);
     ask::<()>(&mut ours, "SET zset1300 mine");
     let (code, said) = import(&cluster, &source.url, &[]);
-    assert!(code == 0 && said.contains("copied 19 keys\n1 keys existed"), "{said}");
+    assert!(code == 1 && said.contains("copied 19 keys\n") && said.contains("zset1300"), "{said}");
     assert_eq!(ask::<String>(&mut ours, "GET zset1300"), "mine");
     let (code, said) = import(&cluster, &source.url, &["--replace", "--match", "z*"]);
     assert!(code == 0 && said.contains("copied 3 keys"), "{said}");

@@ -14,4 +14,5 @@ pub mod replicas;
 mod session;
 pub mod shard;
 pub mod shard_recovery;
+mod survivor_comparison;
 pub mod upgrade;

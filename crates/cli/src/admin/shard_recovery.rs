@@ -4,16 +4,20 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use raftcache_admin_model::{ChosenSurvivor, NoSurvivor, ShardRecovery, StatusPage, TableSummary};
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{Generation, GroupId, NodeId, ReplicaId, ShardId};
+use serde::Serialize;
 use tonic::{Request, Status};
 
 use crate::admin::shard::run_list;
+use crate::admin::survivor_comparison::{SurvivorComparison, UnequalKeys};
 use crate::connection::target::{Admin, Target, TargetArgs, json, refused};
 use crate::diagnostics::status::cluster_status;
+use crate::existing_keys::{DifferenceArgs, DifferenceReport, KeyComparer};
 use crate::exit::Error;
 use crate::poll::poll_until;
 use crate::{block_on, exit, render};
@@ -40,16 +44,27 @@ pub struct RecoverArgs {
     #[arg(long, conflicts_with = "empty")]
     allow_eviction: bool,
     #[command(flatten)]
+    differences: DifferenceArgs,
+    #[command(flatten)]
     target: TargetArgs,
 }
 
+/// The JSON for a named shard. Only that one can be open, and have keys of clients.
+#[derive(Serialize)]
+struct NamedRecovery<'a> {
+    #[serde(flatten)]
+    recovery: &'a ShardRecovery,
+    #[serde(flatten)]
+    unequal: &'a UnequalKeys,
+}
+
 pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
-    let RecoverArgs { shard, from, empty, allow_eviction, target } = args;
+    let RecoverArgs { shard, from, empty, allow_eviction, differences, target } = args;
     let target: Target = target.try_into()?;
     let (shard, from) = (shard.map(ShardId), from.map(NodeId));
     match empty {
         true => block_on(open_empty(&target, shard)),
-        false => block_on(recover_all(&target, shard, from, allow_eviction)),
+        false => block_on(recover_all(&target, shard, from, allow_eviction, &differences)),
     }
 }
 
@@ -92,18 +107,23 @@ async fn open_empty(target: &Target, named: Option<ShardId>) -> anyhow::Result<E
     run_list(target).await
 }
 
-/// Recovers the shards and writes the counts. A shard that fails does not stop the others. Exit code 1 if one lacks keys.
+/// Recovers the shards and writes the counts. A shard that fails does not stop the others. Exit code 1 if one lacks keys,
+/// or has other values.
 async fn recover_all(
     target: &Target,
     named: Option<ShardId>,
     from: Option<NodeId>,
     allow_eviction: bool,
+    differences: &DifferenceArgs,
 ) -> anyhow::Result<ExitCode> {
+    let report = DifferenceReport::new(differences, "replica")?;
+    let mut comparison = SurvivorComparison::new(KeyComparer::new(target), report);
     let (mut recoveries, mut text, mut failure) = (Vec::new(), String::new(), None);
     for shard in chosen_shards(target, named).await? {
         let recover = async {
             let (node, replica) = choose_source(target, shard, from).await?;
-            let recovery = recover(target, shard, (node, replica), allow_eviction).await?;
+            let recovery =
+                recover(target, shard, (node, replica), allow_eviction, &mut comparison).await?;
             anyhow::Ok((node, recovery))
         };
         match Box::pin(recover).await {
@@ -122,8 +142,12 @@ async fn recover_all(
         failure.take().map_or(Ok(()), Err)?;
         text += "no shard is closed\n";
     }
+    let unequal = comparison.finish().with_context(|| text.clone())?;
+    text += &unequal.text();
     let shown = match (named, &recoveries[..]) {
-        (Some(_), [only]) => target.show(only, |_| text.clone()),
+        (Some(_), [recovery]) => {
+            target.show(&NamedRecovery { recovery, unequal: &unequal }, |_| text.clone())
+        }
         _ => target.show(&recoveries, |_| text.clone()),
     };
     let is_whole = recoveries.iter().all(|it| it.refused == 0 && it.missing_slots == 0);
@@ -132,7 +156,7 @@ async fn recover_all(
     }
     failure.map_or(Ok(()), Err)?;
     let has_evicted = recoveries.iter().any(|it| it.evicted > 0);
-    exit::after_output(shown, is_whole && (allow_eviction || !has_evicted))
+    exit::after_output(shown, is_whole && unequal.is_empty() && (allow_eviction || !has_evicted))
 }
 
 /// `ClusterStatus::fullest_survivor`, once the nodes have read their replicas.
@@ -212,6 +236,7 @@ async fn recover(
     shard: ShardId,
     (from, replica): (NodeId, Option<ReplicaId>),
     allow_eviction: bool,
+    comparison: &mut SurvivorComparison,
 ) -> anyhow::Result<ShardRecovery> {
     let mut admin = target.connect_node(from, RECOVER_TIMEOUT).await?;
     let generation = generation_of(target, &mut admin, shard).await;
@@ -233,6 +258,7 @@ async fn recover(
             }
         };
         let mut part: ShardRecovery = json(&answer.json)?;
+        comparison.add(&mut admin, &mut part).await;
         if let Some(before) = all {
             part.written += before.written;
             part.present += before.present;

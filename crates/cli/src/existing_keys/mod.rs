@@ -110,11 +110,17 @@ impl LiveKey {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyComparer {
     pub scripts: ScriptRunner,
+    has_exact_ttls: bool,
 }
 
 impl KeyComparer {
     pub fn new(target: &Target) -> Self {
-        KeyComparer { scripts: ScriptRunner::new(target) }
+        KeyComparer { scripts: ScriptRunner::new(target), has_exact_ttls: false }
+    }
+
+    /// A later deadline differs too, because the entries are newer than the cluster's keys.
+    pub fn with_exact_ttls(self) -> Self {
+        KeyComparer { has_exact_ttls: true, ..self }
     }
 
     /// One result for each entry. An entry has its whole value.
@@ -166,6 +172,15 @@ impl KeyComparer {
         }
         let saved = SavedValue::decode(entry)?;
         let why = match Refused::split(self.compare_value(&entry.key, &saved, &live).await)? {
+            Ok(None) if self.has_exact_ttls => {
+                let comparer = ValueComparer {
+                    tolerance_ms: TTL_TOLERANCE_MS,
+                    now_ms: cluster_clock::now_ms(),
+                };
+                comparer
+                    .deadlines(entry.expire_at_ms, live.expire_at_ms)
+                    .map(|how| format!("it {how}"))
+            }
             Ok(why) => why.or_else(|| live.early_expiry(entry.expire_at_ms)),
             Err(refused) => Some(unreadable(&refused)),
         };

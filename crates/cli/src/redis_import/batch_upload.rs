@@ -1,4 +1,4 @@
-//! Writes one batch of keys. Each key appears whole, in one step, or not at all.
+//! Writes one batch of keys. Each key appears whole, in one step, or not at all. A key that exists is compared.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -15,12 +15,16 @@ use raftcache_core::types::slot::slot_of;
 use super::import_session::{ImportSession, NO_WALL_TIME};
 use super::imported_key::{ImportRules, ImportedKey, PreparedKey};
 use crate::cluster_clock;
+use crate::existing_keys::saved_value::SavedValue;
+use crate::existing_keys::{Comparison, KeyAction, KeyComparer, KeyDifference, ValueSummary};
 use crate::exit::Error;
 
 /// Refusals that concern a key, and not the cluster.
 const OF_ONE_KEY: [&str; 3] = ["invalid_argument", "too_large", "wrong_kind"];
 /// A replacing piece is restored, renamed and cleaned up.
 const STEPS_OF_STAGED: usize = 3;
+/// How often a key is sent that exists at the write, and is gone at the comparison.
+const WRITES_MAX: usize = 3;
 
 /// For each slot, a number that is a hash tag of it.
 static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
@@ -33,13 +37,14 @@ static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     tags
 });
 
-/// Each key of a batch is in one field. Lists have its database and name.
+/// Each key of a batch is in one field, except that a dry run also lists the `copied` ones.
 #[derive(Debug, Default)]
 pub(super) struct UploadReport {
     pub copied: u64,
     pub present: u64,
     pub gone: u64,
-    /// With the reason.
+    pub listed: Vec<KeyDifference>,
+    /// The database, the name and the reason.
     pub failed: Vec<(u32, Bytes, String)>,
 }
 
@@ -48,8 +53,12 @@ pub(super) struct BatchUpload {
     pub session: ImportSession,
     pub rules: ImportRules,
     pub replace: bool,
+    pub is_dry_run: bool,
+    pub comparer: KeyComparer,
     /// A shard does not know the wall time.
     pub is_relative: bool,
+    /// The keys that exist, and wait for their comparison.
+    pub present: Vec<PreparedKey>,
     pub report: UploadReport,
 }
 
@@ -58,9 +67,70 @@ impl BatchUpload {
     /// If the import cannot go on. A problem of one key goes into the report.
     pub async fn run(&mut self, keys: Vec<ImportedKey>) -> anyhow::Result<()> {
         let rules = self.rules;
-        let prepared;
+        let mut prepared;
         (prepared, self.report) = spawn_blocking(move || prepare_all(keys, &rules)).await?;
-        let mut requests = into_requests(prepared);
+        if self.is_dry_run {
+            return self.preview(prepared).await;
+        }
+        for _ in 0..WRITES_MAX {
+            self.write(prepared).await?;
+            prepared = self.compare_present().await?;
+        }
+        for key in prepared {
+            self.fail(key, "a client of the cluster keeps creating and deleting it".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that have expired or were deleted since the write, so that they need another.
+    async fn compare_present(&mut self) -> anyhow::Result<Vec<PreparedKey>> {
+        let (keys, mut absent) = (std::mem::take(&mut self.present), Vec::new());
+        let entries = Vec::from_iter(keys.iter().map(PreparedKey::exported));
+        let comparisons = self.comparer.compare(&entries).await?;
+        for (key, comparison) in keys.into_iter().zip(comparisons) {
+            match comparison {
+                Comparison::Equal => self.report.present += 1,
+                Comparison::Different(difference) => self.report.listed.push(*difference),
+                Comparison::Absent if key.pieces.is_some() => {
+                    absent.extend(self.with_piece(key, 0))
+                }
+                Comparison::Absent => absent.push(key),
+            }
+        }
+        Ok(absent)
+    }
+
+    /// Reports what `write` would do.
+    async fn preview(&mut self, keys: Vec<PreparedKey>) -> anyhow::Result<()> {
+        let entries = Vec::from_iter(keys.iter().map(PreparedKey::exported));
+        let comparisons = self.comparer.compare(&entries).await?;
+        for ((mut key, entry), comparison) in keys.into_iter().zip(&entries).zip(comparisons) {
+            if let Some(loss) = key.loss.take() {
+                self.fail(key, loss);
+                continue;
+            }
+            let (mut listed, action) = match comparison {
+                Comparison::Equal => {
+                    self.report.present += 1;
+                    continue;
+                }
+                Comparison::Different(listed) if self.replace => (*listed, KeyAction::Replaced),
+                Comparison::Different(listed) => (*listed, KeyAction::Left),
+                Comparison::Absent => {
+                    let (saved, live) =
+                        (SavedValue::decode(entry)?.summary(), ValueSummary::ABSENT);
+                    (KeyDifference::new(&entry.key, saved, live, String::new()), KeyAction::Written)
+                }
+            };
+            listed.action = action;
+            self.report.copied += u64::from(action != KeyAction::Left);
+            self.report.listed.push(listed);
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, keys: Vec<PreparedKey>) -> anyhow::Result<()> {
+        let mut requests = into_requests(keys);
         while let Some(keys) = requests.pop_front() {
             let message = pb::ImportKeysRequest {
                 entries: keys.iter().map(|key| key.entry.clone()).collect(),
@@ -68,7 +138,7 @@ impl BatchUpload {
                 request_id: None,
                 now_unix_ms: if self.is_relative { cluster_clock::now_ms() } else { 0 },
             };
-            let results = self.session.send(message, rules.source_policy).await?;
+            let results = self.session.send(message, self.rules.source_policy).await?;
             // At the front, so that one upload ends before the next begins: a shard keeps only a few.
             for request in self.record_all(keys, results)? {
                 requests.push_front(request);
@@ -133,7 +203,7 @@ impl BatchUpload {
             // Also for a key that is kept: it may come from an earlier run.
             Some(loss) => self.fail(key, loss),
             None if !result.present => self.report.copied += 1,
-            None => self.report.present += 1,
+            None => self.present.push(key),
         }
         None
     }

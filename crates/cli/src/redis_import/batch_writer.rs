@@ -8,6 +8,7 @@ use raftcache_admin_model::{ImportCheck, StatusPage};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
 use raftcache_client::{Client, pb};
+use raftcache_core::cluster::quota_policy::CacheLimit;
 use raftcache_core::types::limits::{BATCH_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, UPLOADS_MAX};
 use raftcache_core::types::{Generation, ShardId};
 use tokio_util::task::AbortOnDropHandle;
@@ -16,10 +17,12 @@ use super::batch_upload::{BatchUpload, UploadReport};
 use super::import_session::{ImportNode, ImportSession};
 use super::imported_key::ImportRules;
 pub(crate) use super::imported_key::{ImportedKey, ImportedValue};
+use super::replication::delete_existing;
 use super::totals::ImportTotals;
-use super::{RETRY_PAUSE, RETRY_TIME_MAX};
+use super::{ImportOptions, RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::connection::target::{Target, json, refused};
 use crate::data::keys::connect;
+use crate::existing_keys::{DifferenceReport, KeyAction, KeyComparer};
 use crate::exit;
 use crate::key_report::name_key;
 
@@ -39,6 +42,8 @@ pub(crate) struct BatchWriter {
     pub totals: ImportTotals,
     pub(super) replace: bool,
     pub(super) rules: ImportRules,
+    pub(super) comparer: KeyComparer,
+    differences: DifferenceReport,
     allow_eviction: bool,
     /// Has the addresses of all nodes.
     target: Target,
@@ -55,11 +60,8 @@ pub(crate) struct BatchWriter {
 }
 
 impl BatchWriter {
-    pub async fn connect(
-        target: &Target,
-        replace: bool,
-        allow_eviction: bool,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn connect(target: &Target, options: &ImportOptions) -> anyhow::Result<Self> {
+        let differences = DifferenceReport::new(&options.differences, "source")?;
         let page = Box::pin(target.diagnosed_page()).await?;
         crate::admin::shard_recovery::refuse_closed(&page.table, "imported")?;
         let mut nodes = ImportNode::find_all(target, &page).await?;
@@ -74,15 +76,17 @@ impl BatchWriter {
         Ok(BatchWriter {
             idle: (0..BATCHES_IN_FLIGHT).map(session).collect(),
             client: Box::pin(connect(&target)).await?,
-            totals: ImportTotals::default(),
-            replace,
+            totals: ImportTotals { dry_run: options.is_dry_run, ..ImportTotals::default() },
+            replace: options.replace,
+            comparer: KeyComparer::new(&target).with_exact_ttls(),
+            differences,
             rules: ImportRules {
                 value_bytes_max,
                 collection_bytes_max: before.collection_bytes_max,
                 shift_ms: 0,
                 source_policy: Default::default(),
             },
-            allow_eviction,
+            allow_eviction: options.allow_eviction || options.is_dry_run,
             target,
             before,
             generations: page.table.shards.iter().map(|of| (of.shard, of.generation)).collect(),
@@ -91,6 +95,28 @@ impl BatchWriter {
             batch_bytes: 0,
             in_flight: VecDeque::new(),
         })
+    }
+
+    /// Deletes the keys that `--delete-existing` selects. Without that flag, counts all: an earlier import may have left some that
+    /// the source has deleted since.
+    pub(super) async fn prepare_cluster(
+        &mut self,
+        options: &ImportOptions,
+        database: Option<u32>,
+    ) -> anyhow::Result<()> {
+        if options.deletes_existing {
+            return Box::pin(delete_existing(&self.target, options, database)).await;
+        }
+        self.totals.keys_before =
+            Some(self.before.usage.held(CacheLimit::Entries).into_values().sum());
+        Ok(())
+    }
+
+    /// # Errors
+    /// If the list of the keys that differ cannot be written.
+    pub(super) fn finish(self) -> anyhow::Result<ImportTotals> {
+        let replaced = self.differences.count(KeyAction::Replaced);
+        Ok(ImportTotals { replaced, differences: self.differences.finish()?, ..self.totals })
     }
 
     /// Later keys keep their remaining times, although the source's clock is `offset_ms` ahead of the cluster's.
@@ -168,7 +194,10 @@ impl BatchWriter {
             session: self.idle.pop().context("an earlier batch has failed")?,
             rules: self.rules,
             replace: self.replace,
+            is_dry_run: self.totals.dry_run,
+            comparer: self.comparer.clone(),
             is_relative: false,
+            present: Vec::new(),
             report: UploadReport::default(),
         };
         let keys = std::mem::take(&mut self.batch);
@@ -190,6 +219,10 @@ impl BatchWriter {
         self.totals.copied += report.copied;
         self.totals.present += report.present;
         self.totals.gone += report.gone;
+        for key in &report.listed {
+            self.totals.differences.different += u64::from(key.action == KeyAction::Left);
+            self.differences.add(key)?;
+        }
         for (database, key, why) in report.failed {
             self.fail(database, &key, &why)?;
         }

@@ -8,11 +8,12 @@ use raftcache_core::collection::{
     Collection, CollectionRef, Form, Large, PagedString, STRING_CHUNK_BYTES,
 };
 use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbType, ValueSize};
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::{CollectionPiece, PieceSource};
 use raftcache_core::types::commands::SourcePolicy;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, TTL_MS_MAX};
-use raftcache_core::types::{Database, RequestLimits, ValueKind};
+use raftcache_core::types::{Database, RequestLimits, Value, ValueKind};
 
 /// A shard orders the elements anew, by its own seed.
 pub(super) const ANY_SEED: u64 = 0;
@@ -54,15 +55,40 @@ pub(super) struct PreparedKey {
     pub entry: pb::ImportKeyEntry,
     /// For a value of several pieces. `entry` has the next one.
     pub pieces: Option<Box<PieceSource>>,
+    /// The whole value of those pieces.
+    tree: Option<Large>,
     /// Why the value is not whole.
     pub loss: Option<String>,
 }
 
 impl PreparedKey {
     fn of_tree(tree: Large) -> anyhow::Result<Self> {
-        let mut pieces = PieceSource::new(tree);
+        let mut pieces = PieceSource::new(tree.clone());
         let first = Self::of_value(pieces.piece(0)?, true);
-        Ok(PreparedKey { pieces: (!pieces.is_done()).then(|| Box::new(pieces)), ..first })
+        Ok(match pieces.is_done() {
+            true => first,
+            false => PreparedKey { pieces: Some(Box::new(pieces)), tree: Some(tree), ..first },
+        })
+    }
+
+    /// The key with its whole value, to compare it.
+    pub fn exported(&self) -> ExportedEntry {
+        let pb::ImportKeyEntry { database, key, value, expire_at_ms, piece, .. } = &self.entry;
+        let (data, form) = match &self.tree {
+            Some(tree) => (Bytes::new(), ExportedForm::Tree(tree.clone())),
+            None if *piece => (value.clone(), ExportedForm::Piece),
+            None => (value.clone(), ExportedForm::String),
+        };
+        let database = Database::new(*database).expect("prepare has checked it");
+        ExportedEntry {
+            key: database.stored_key(key.clone()),
+            value: Value { data, kind: ValueKind::Bytes },
+            form,
+            expire_at_ms: (*expire_at_ms != 0).then_some(*expire_at_ms),
+            stale_at_ms: None,
+            cost_ms: 0,
+            is_kept: false,
+        }
     }
 
     fn of_value(value: Bytes, piece: bool) -> Self {

@@ -26,6 +26,7 @@ use raftcache_base::runtime::secret::Secret;
 
 use crate::block_on;
 use crate::connection::target::{Target, TargetArgs};
+use crate::existing_keys::DifferenceArgs;
 use crate::redis_server::url::ServerFlags;
 
 /// The import gives up when the source or the cluster has been unavailable for this long.
@@ -39,13 +40,13 @@ pub struct Args {
     #[arg(long, value_name = "URL", required_unless_present = "from_file")]
     from: Option<Secret>,
     /// Read an RDB file, or an append-only file or directory, instead of a server. It may be gzip; - is standard input
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "follow", "verify", "delete_existing"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "follow", "verify"])]
     from_file: Option<PathBuf>,
     /// Stay a replica of the source. Ctrl-C or SIGTERM ends it once it has caught up
-    #[arg(long, conflicts_with_all = ["verify", "replace"])]
+    #[arg(long, conflicts_with_all = ["verify", "replace", "differences"])]
     follow: bool,
-    /// Let --follow delete the cluster's keys that --match and the URL select, and its libraries if it copies them
-    #[arg(long, requires = "follow", conflicts_with_all = ["verify", "replace"])]
+    /// First delete the cluster's keys that --match and the URL select, and its libraries if it copies them
+    #[arg(long, conflicts_with_all = ["verify", "replace"])]
     delete_existing: bool,
     /// Read the source's password from a file. Other processes can see a URL
     #[arg(long, value_name = "FILE")]
@@ -74,6 +75,11 @@ pub struct Args {
     /// Import even if the cluster must evict keys to make room
     #[arg(long)]
     allow_eviction: bool,
+    /// Write nothing, and show which keys would be copied, left or replaced
+    #[arg(long, conflicts_with_all = ["verify", "follow", "delete_existing"])]
+    dry_run: bool,
+    #[command(flatten)]
+    differences: DifferenceArgs,
     #[command(flatten)]
     verify: verify::VerifyArgs,
     #[command(flatten)]
@@ -87,6 +93,9 @@ struct ImportOptions {
     replace: bool,
     copies_functions: bool,
     allow_eviction: bool,
+    deletes_existing: bool,
+    is_dry_run: bool,
+    differences: DifferenceArgs,
 }
 
 fn parse_number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
@@ -100,6 +109,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         pattern: args.pattern,
         replace: args.replace,
         allow_eviction: args.allow_eviction,
+        deletes_existing: args.delete_existing,
+        is_dry_run: args.dry_run,
+        differences: args.differences,
     };
     if let Some(path) = &args.from_file {
         return block_on(from_file::run(path, &target, &options));
@@ -119,7 +131,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         if args.verify.verify {
             Box::pin(verify::run(&source, &target, &options, &args.verify)).await
         } else if args.follow {
-            Box::pin(replication::run(&source, &target, &options, args.delete_existing)).await
+            Box::pin(replication::run(&source, &target, &options)).await
         } else {
             Box::pin(scan_import::run(&source, &target, &options)).await
         }

@@ -16,6 +16,7 @@ use crate::exit::{Error, after_output};
 use crate::progress::Progress;
 use crate::redis_server::connection::{ServerRestarted, SlotsMoved};
 use crate::redis_server::libraries::ServerLibraries;
+use crate::redis_server::masters::RedisMasters;
 use crate::redis_server::url::RedisServer;
 
 /// How often the scan of one database begins again.
@@ -26,15 +27,16 @@ pub(super) async fn run(
     target: &Target,
     options: &ImportOptions,
 ) -> anyhow::Result<ExitCode> {
-    let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;
+    let writer = BatchWriter::connect(target, options).await?;
     let progress = Progress::on_stderr();
     let mut import = ScanImport { source, options, writer, keys: 0, progress, reported: now() };
     let result = Box::pin(import.copy_all()).await;
     let ScanImport { writer, progress, .. } = import;
     drop(progress);
-    let written = target.show(&writer.totals, ImportTotals::text);
+    let totals = writer.finish()?;
+    let written = target.show(&totals, ImportTotals::text);
     result.context("the import is incomplete")?;
-    after_output(written, writer.totals.is_complete())
+    after_output(written, totals.is_complete())
 }
 
 struct ScanImport<'a> {
@@ -78,6 +80,7 @@ impl ScanImport<'_> {
         let masters = source.masters().await?;
         self.writer.rules.source_policy =
             self.retry(async || source.policy(masters.keys()).await).await?;
+        self.prepare_cluster(masters.keys()).await?;
         let (mut run_ids, mut listed) = (BTreeMap::new(), BTreeSet::new());
         // A later turn finds the databases that got their first keys meanwhile.
         loop {
@@ -130,7 +133,24 @@ impl ScanImport<'_> {
                 .context("cannot read the function libraries; --skip-functions leaves them out")?;
             ensure!(run_id == run_ids[address], ServerRestarted(address.clone()));
         }
-        self.writer.copy_libraries(libraries).await
+        self.writer.import_libraries(libraries).await
+    }
+
+    /// Nothing is deleted for the sake of a source that cannot be scanned, or that may be the cluster itself.
+    async fn prepare_cluster(
+        &mut self,
+        masters: impl Iterator<Item = &String>,
+    ) -> anyhow::Result<()> {
+        let (source, options) = (self.source, self.options);
+        if options.deletes_existing {
+            Box::pin(RedisMasters::discover(source)).await?;
+            for address in masters {
+                let mut master =
+                    Box::pin(source.connect(address, source.database.unwrap_or(0))).await?;
+                master.scan(&Bytes::from("0"), &options.pattern).await?;
+            }
+        }
+        self.writer.prepare_cluster(options, source.database).await
     }
 
     async fn copy_database(&mut self, mut scan: DatabaseScan) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@ mod backup_calls;
 mod call_outcomes;
 mod conversions;
 mod lock_calls;
+mod recovery_calls;
 mod restore_calls;
 
 use std::fmt::Debug;
@@ -13,7 +14,7 @@ use futures_util::stream::BoxStream;
 use raftcache_admin_model::{
     Ack, EvictionOrder, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder, LogLevelOrder,
     PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, SHARD_MEMORY_METADATA,
-    ShardOrder, SlotsOrder, SlotsPage, StatusPage,
+    SlotsOrder, SlotsPage, StatusPage,
 };
 use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::Instant;
@@ -340,16 +341,16 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ShardRecoverRequest>,
     ) -> Result<Response<pb::ShardRecoverResponse>, Status> {
-        let (call, message) = self.split(request);
-        let origin = self.audit(&call).await?;
-        let generation =
-            import::generation(&call.metadata).map_err(|error| self.refused(&error))?;
-        let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
-        let replica = Some(replica_id).filter(|replica| *replica != 0);
-        let order =
-            ShardOrder { shard: shard_id.into(), empty, generation, replica, next, allow_eviction };
-        let json = self.json(perform_listed(order, origin, &*self.admin, call.deadline).await)?;
-        Ok(self.answer(pb::ShardRecoverResponse { json }))
+        self.recover_shard(request).await
+    }
+
+    type ShardRecoverReadStream = BoxStream<'static, Result<pb::SurvivorValue, Status>>;
+
+    async fn shard_recover_read(
+        &self,
+        request: Request<pb::ShardRecoverReadRequest>,
+    ) -> Result<Response<Self::ShardRecoverReadStream>, Status> {
+        self.stream_survivor(request).await
     }
 
     async fn slots_change(

@@ -37,6 +37,7 @@ pub fn category(path: &str) -> Option<Category> {
             | "SlotsChange" | "UpgradeFinish" | "Doctor" | "FollowStop" | "FollowPromote"
             | "ReplicasSet" => Category::OPERATE,
             "ControllerRecover" | "ShardRecover" => Category::RECOVER,
+            "ShardRecoverRead" => Category::Admin(OrderRight::RECOVER.on_all_keys(Access::READ)),
             "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::CONFIGURE,
             "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "BackupSettings"
             | "BackupComplete" | "BackupCut" | "BackupLog" | "BackupProgress" => {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use raftcache_admin_model::{ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage};
+use raftcache_admin_model::{
+    ImportCheck, MissingNode, NodeStatus, PresentKeys, ShardRecovery, ShardUsage,
+};
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::Instant;
@@ -14,8 +16,9 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::commands::{HeldLock, ListLocks};
-use raftcache_core::types::{Error, NodeId, ShardId, Version};
+use raftcache_core::types::{Error, NodeId, ReplicaId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
 use crate::admin::import::{Import, Imported};
@@ -63,6 +66,15 @@ pub trait Admin: Execute {
         recover: RecoverShard,
         deadline: Instant,
     ) -> Result<ShardRecovery, Error>;
+
+    /// The values that a set-aside replica has for keys which `recover_shard` has found present. Expired ones are left out.
+    async fn read_survivor(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+        keys: PresentKeys,
+        deadline: Instant,
+    ) -> Result<Vec<ExportedEntry>, Error>;
 
     /// Has all leaders take snapshots of one instant. Returns the backup's id.
     async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error>;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use raftcache_admin_model::{ImportCheck, MissingNode, NodeStatus, ShardRecovery, ShardUsage};
+use raftcache_admin_model::{
+    ImportCheck, MissingNode, NodeStatus, PresentKeys, ShardRecovery, ShardUsage,
+};
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -15,8 +17,9 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
+use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::commands::{HeldLock, ListLocks};
-use raftcache_core::types::{Error, Level, NodeId, Reason, ShardId, Version};
+use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
 use crate::admin::admin_api::Admin;
@@ -73,6 +76,17 @@ impl<G: LocalGroup> Admin for Service<G> {
     ) -> Result<ShardRecovery, Error> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.recover_shard(recover, deadline).await
+    }
+
+    async fn read_survivor(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+        keys: PresentKeys,
+        deadline: Instant,
+    ) -> Result<Vec<ExportedEntry>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.read_survivor(shard, replica, keys, deadline).await
     }
 
     async fn begin_backup(&self, deadline: Instant) -> Result<u64, Error> {

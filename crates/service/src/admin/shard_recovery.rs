@@ -1,14 +1,19 @@
 //! Restores the keys of a shard that lost its majority from a replica that was set aside.
 //!
 //! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
-//! loss are kept. A closed shard opens when all its keys are back.
+//! loss are kept, and listed so that the caller can compare them. A closed shard opens when all its keys are back.
 
+use std::collections::BTreeSet;
+use std::iter::Peekable;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raftcache_admin_model::{ImportCheck, ImportNeeds, ShardRecovery, ShardUsage, capacity_error};
+use raftcache_admin_model::{
+    ImportCheck, ImportNeeds, PresentKeys, ShardRecovery, ShardUsage, capacity_error,
+};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{Order, RecoveryStep};
 use raftcache_core::cluster::table::RoutingTable;
@@ -21,6 +26,7 @@ use raftcache_core::types::{
     Command, Error, Generation, Lock, Reason, ReplicaId, Reply, ShardId, SlotSet,
 };
 use raftcache_storage::tier;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::admin::import::{Import, Imported};
 use crate::control::recovery_progress::{interrupted, source_replica};
@@ -32,6 +38,8 @@ use crate::routing::local_group::LocalGroup;
 const PORTION_TIME: Duration = Duration::from_secs(2);
 /// Entries that are imported together.
 const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 * 1024 };
+/// A request ends after so many batches with present keys, which bounds its answer.
+const PRESENT_BATCHES_MAX: usize = 32;
 
 /// The request of `Admin::recover_shard`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,6 +73,11 @@ impl<G: LocalGroup> Inner<G> {
         // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
         let lost = placement.genesis.slots.clone();
         let mut recovery = self.write_back(&survivor, (recover, lost), deadline).await;
+        if let (Ok(portion), Some(_)) = (&mut recovery, closed) {
+            // Only this recovery has written to a closed shard.
+            portion.written += std::mem::take(&mut portion.present);
+            portion.present_keys.clear();
+        }
         if let (Ok(last), Some(state), Some(_)) = (&mut recovery, &survivor.state, closed)
             && last.next.is_none()
         {
@@ -82,13 +95,34 @@ impl<G: LocalGroup> Inner<G> {
             let closed_generation = closed.map(|_| placement.generation);
             recovery = self.end_recovery(shard, closed_generation, deadline).await.and(recovery);
         }
-        if !recovery.as_ref().is_ok_and(|recovery| recovery.next.is_some()) {
+        if !recovery.as_ref().is_ok_and(|it| it.next.is_some() || !it.present_keys.is_empty()) {
             survivor.state = None;
             survivor.permit.free().await;
         }
         recovery.inspect_err(|error| {
             tracing::warn!(%error, shard = shard.0, next, "shard recovery did not finish");
         })
+    }
+
+    /// See `Admin::read_survivor`.
+    pub(crate) async fn read_survivor(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+        PresentKeys { next, key_hashes }: PresentKeys,
+        deadline: Instant,
+    ) -> Result<Vec<ExportedEntry>, Error> {
+        let survivor = self.control.survivor(shard, Some(replica), deadline).await?;
+        let Some(SurvivorState { machine, log_time_ms }) = &survivor.state else {
+            return Err(Reason::NotReady.into());
+        };
+        // Keys only expire, so the batch reaches at least as far as it did in the recovery.
+        let mut places = (next..machine.places()).peekable();
+        let mut entries =
+            read_portion(machine, &mut places, *log_time_ms, survivor.set_aside_unix_ms).await?;
+        let wanted = BTreeSet::from_iter(key_hashes);
+        entries.retain(|entry| wanted.contains(&xxh3_64(&entry.key)));
+        Ok(entries)
     }
 
     /// Before the first key, restarts a shard that has stopped, waits, or holds a part of another recovery. Returns the table after
@@ -200,6 +234,7 @@ impl<G: LocalGroup> Inner<G> {
             set_aside_unix_ms: survivor.set_aside_unix_ms,
             written: 0,
             present: 0,
+            present_keys: Vec::new(),
             refused: 0,
             evicted: 0,
             undecided: survivor.state.as_ref().map_or(0, |state| undecided_writes(&state.machine)),
@@ -220,14 +255,11 @@ impl<G: LocalGroup> Inner<G> {
         let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
         let (machine, taken_ms) = (&state.machine, survivor.set_aside_unix_ms);
         let mut places = (next..machine.places()).peekable();
-        while recovery.next.is_some() {
+        while let Some(next) = recovery.next {
             let at_ms = state.log_time_ms + millis(now() - read_at);
-            let exported = machine.export(&mut places, at_ms, taken_ms, PORTION);
-            let stored = tier::read_bulk(exported.cold()).await;
-            let stored =
-                stored.map_err(|error| Reason::StorageFailed { detail: error.to_string() })?;
-            let mut entries = exported.fill(stored);
+            let mut entries = read_portion(machine, &mut places, at_ms, taken_ms).await?;
             entries.retain(|entry| lost.contains(slot_of(&entry.key)));
+            let hashes = Vec::from_iter(entries.iter().map(|entry| xxh3_64(&entry.key)));
             let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
             let import = Import { entries, now_unix_ms, replaces: false, reaches_closed: true };
             let Some(imported) = self.import_portion(import, reserve, deadline).await? else {
@@ -240,8 +272,13 @@ impl<G: LocalGroup> Inner<G> {
             recovery.written += imported.written;
             recovery.present += imported.present;
             recovery.refused += imported.refused + imported.incomplete.len() as u64;
+            let key_hashes =
+                Vec::from_iter(imported.present_at.iter().map(|at| hashes[*at as usize]));
+            recovery
+                .present_keys
+                .extend((imported.present > 0).then_some(PresentKeys { next, key_hashes }));
             recovery.next = places.peek().copied();
-            if now() + reserve > deadline {
+            if now() + reserve > deadline || recovery.present_keys.len() == PRESENT_BATCHES_MAX {
                 break;
             }
         }
@@ -303,6 +340,18 @@ impl<G: LocalGroup> Inner<G> {
     async fn check_needs(&self, needs: &ImportNeeds) -> ImportCheck {
         self.check_import(&needs.bytes, &needs.keys).await.with_unspillable(&needs.unspillable)
     }
+}
+
+async fn read_portion(
+    machine: &Machine,
+    places: &mut Peekable<Range<u32>>,
+    at_ms: u64,
+    taken_ms: u64,
+) -> Result<Vec<ExportedEntry>, Error> {
+    let exported = machine.export(places, at_ms, taken_ms, PORTION);
+    let stored = tier::read_bulk(exported.cold()).await;
+    let stored = stored.map_err(|error| Reason::StorageFailed { detail: error.to_string() })?;
+    Ok(exported.fill(stored))
 }
 
 fn refused(what: &str, shard: ShardId) -> Error {

@@ -116,6 +116,7 @@ mod tests {
             set_aside_unix_ms: 0,
             written: 1,
             present: 0,
+            present_keys: Vec::new(),
             refused,
             evicted: 0,
             undecided: 0,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftcache_admin_model::MissingNode;
+use raftcache_admin_model::{MissingNode, PresentKeys};
 use raftcache_base::auth::{Authenticator, UserChange};
 use raftcache_base::log_backup::{BackupReaders, Cut, LocalLog, ShardLog};
 use raftcache_base::metrics::time_ledger::TimeReport;
@@ -20,11 +20,12 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
+use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::commands::{HeldLock, ListLocks};
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
 use raftcache_core::types::{
-    Error, Level, NodeId, Reason, RequestId, RequestLimits, ShardId, Slot, Version,
+    Error, Level, NodeId, Reason, ReplicaId, RequestId, RequestLimits, ShardId, Slot, Version,
 };
 use raftcache_raft::replica::Chunks;
 
@@ -293,6 +294,16 @@ impl<T: FakeService> Admin for T {
     }
 
     async fn recover_shard(&self, _: RecoverShard, _: Instant) -> Result<ShardRecovery, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn read_survivor(
+        &self,
+        _: ShardId,
+        _: ReplicaId,
+        _: PresentKeys,
+        _: Instant,
+    ) -> Result<Vec<ExportedEntry>, Error> {
         Err(Reason::NotReady.into())
     }
 

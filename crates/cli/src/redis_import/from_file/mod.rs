@@ -56,15 +56,16 @@ pub(super) async fn run(
     for warning in replay.warnings.iter().filter(|it| !files.notes.contains(it)) {
         writeln!(stderr(), "{warning}").map_err(io::Error::other)?;
     }
-    let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;
+    let writer = BatchWriter::connect(target, options).await?;
     let mut import = FileImport { writer, options, progress, reported_at: now() };
     let result = Box::pin(import.write_all(&files, &replay)).await;
     let FileImport { writer, progress, .. } = import;
     drop(progress);
-    let totals = FileImportTotals { copies: &writer.totals, bytes_left_out: files.bytes_left_out };
+    let copies = writer.finish()?;
+    let totals = FileImportTotals { copies: &copies, bytes_left_out: files.bytes_left_out };
     let written = target.show(&totals, FileImportTotals::text);
     result.context("the import is incomplete")?;
-    after_output(written, writer.totals.is_complete())
+    after_output(written, copies.is_complete())
 }
 
 #[derive(Serialize)]
@@ -93,10 +94,11 @@ struct FileImport<'a> {
 
 impl FileImport<'_> {
     async fn write_all(&mut self, files: &CheckedFiles, replay: &FileReplay) -> anyhow::Result<()> {
+        self.writer.prepare_cluster(self.options, None).await?;
         if self.options.copies_functions {
-            for (name, code) in &replay.libraries {
-                self.writer.copy_library(name, code.clone()).await?;
-            }
+            let libraries = replay.libraries.iter();
+            let libraries = libraries.map(|(name, code)| (name.clone(), [code.clone()].into()));
+            self.writer.import_libraries(libraries.collect()).await?;
         }
         let mut keys_left = files.snapshot_keys + replay.changed_key_count();
         if let Some(mut snapshot) = files.snapshot()? {

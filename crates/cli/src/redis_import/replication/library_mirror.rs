@@ -1,32 +1,18 @@
 //! Keeps the cluster's function libraries equal to the source's. Each master of a cluster replicates its own copy of a
 //! change, so the changes are not replayed: the libraries are read again.
 
-use anyhow::{Context as _, bail};
-use bytes::Bytes;
-use raftcache_client::CallReply;
+use anyhow::Context as _;
 
 use super::LiveImport;
-use super::replay_target::{ReplayTarget, UNEXPECTED_REPLY};
+use super::replay_target::ReplayTarget;
+use crate::redis_import::function_libraries::parse_libraries;
 use crate::redis_server::connection::command;
 use crate::redis_server::libraries::ServerLibraries;
 
 impl ReplayTarget {
     pub async fn libraries(&self) -> anyhow::Result<ServerLibraries> {
-        let reply = self.call(command!["FUNCTION", "LIST", "WITHCODE"]).await?;
-        let CallReply::Array(libraries) = reply else { bail!(UNEXPECTED_REPLY) };
-        let entry = |library| {
-            Some((text_of(library, "library_name")?, [text_of(library, "library_code")?].into()))
-        };
-        libraries.iter().map(entry).collect::<Option<_>>().context(UNEXPECTED_REPLY)
+        parse_libraries(self.call(command!["FUNCTION", "LIST", "WITHCODE"]).await?)
     }
-}
-
-fn text_of(library: &CallReply, wanted: &str) -> Option<Bytes> {
-    let CallReply::Map(pairs) = library else { return None };
-    pairs.iter().find_map(|pair| match pair {
-        (CallReply::Value(name), CallReply::Value(text)) if name == wanted => Some(text.clone()),
-        _ => None,
-    })
 }
 
 impl LiveImport<'_> {
@@ -49,6 +35,6 @@ impl LiveImport<'_> {
         theirs.retain(|name, codes| ours.get(name) != Some(&*codes));
         writer.totals.libraries_copied = (count - theirs.len()) as u64;
         writer.totals.libraries_failed = 0;
-        writer.copy_libraries(theirs).await
+        writer.copy_libraries(theirs, &ServerLibraries::new()).await
     }
 }

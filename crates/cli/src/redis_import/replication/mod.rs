@@ -132,14 +132,31 @@ struct LiveImport<'a> {
     bar: ProgressBar,
 }
 
+/// `--delete-existing` of an import that does not follow.
+pub(super) async fn delete_existing(
+    target: &Target,
+    options: &ImportOptions,
+    database: Option<u32>,
+) -> anyhow::Result<()> {
+    let cluster = ReplayTarget::connect(target, Default::default()).await?;
+    cluster
+        .clear(&FollowedKeys { pattern: options.pattern.clone(), database, slots: [].into() })
+        .await?;
+    if options.copies_functions {
+        for name in cluster.libraries().await?.into_keys() {
+            cluster.call(command!["FUNCTION", "DELETE", name]).await?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn run(
     source: &RedisServer,
     target: &Target,
     options: &ImportOptions,
-    deletes_existing: bool,
 ) -> anyhow::Result<ExitCode> {
     let mut import = Box::pin(LiveImport::connect(source, target, options)).await?;
-    if !deletes_existing {
+    if !options.deletes_existing {
         Box::pin(import.check_that_empty()).await?;
     }
     let mut progress = Progress::on_stderr();
@@ -148,8 +165,9 @@ pub(super) async fn run(
     }
     let result = Box::pin(import.follow(&mut progress)).await;
     drop(progress);
+    let copies = import.writer.into_inner().finish()?;
     let totals = LiveImportTotals {
-        copies: &import.writer.get_mut().totals,
+        copies: &copies,
         counts: import.counts.take(),
         partial_resyncs: import.links.iter().map(|link| link.state.lock().partial_resyncs).sum(),
         caught_up: result.is_ok(),
@@ -181,7 +199,9 @@ impl<'a> LiveImport<'a> {
         target: &Target,
         options: &'a ImportOptions,
     ) -> anyhow::Result<Self> {
-        let mut writer = BatchWriter::connect(target, true, options.allow_eviction).await?;
+        let mut writer =
+            BatchWriter::connect(target, &ImportOptions { replace: true, ..options.clone() })
+                .await?;
         let masters = source.masters().await?;
         writer.rules.source_policy = source.policy(masters.keys()).await?;
         let cluster = ReplayTarget::connect(target, writer.rules.source_policy).await?;

@@ -40,7 +40,7 @@ const SOURCE_BYTES_MIN: u64 = 256 << 20;
 #[derive(Debug, clap::Args)]
 pub(super) struct VerifyArgs {
     /// Compare the source with the cluster instead of copying. Exit code 1 if they differ
-    #[arg(long)]
+    #[arg(long, conflicts_with = "differences")]
     pub verify: bool,
     /// Largest difference of two TTLs that --verify accepts, in milliseconds or as a duration such as 2s
     #[arg(long, value_name = "MS", default_value_t = 1_000, value_parser = time::parse_millis, requires = "verify")]

@@ -35,12 +35,12 @@ fn reads_users(rights: &Rights) -> bool {
 
 impl AdminGrpc {
     /// Streams chunks until their user loses the right, or the node stops.
-    pub(super) fn stream_keys<A: Send + 'static>(
+    pub(super) fn stream_keys<C: Send + 'static, A: Send + 'static>(
         &self,
         call: AdminCall,
         category: Category,
-        chunks: Result<BoxStream<'static, Result<Bytes, Error>>, Error>,
-        wrap: fn(Bytes) -> A,
+        chunks: Result<BoxStream<'static, Result<C, Error>>, Error>,
+        wrap: fn(C) -> A,
     ) -> Result<Response<BoxStream<'static, Result<A, Status>>>, Status> {
         let shared = Arc::new((Arc::clone(&self.front), call));
         let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
