@@ -17,7 +17,7 @@ use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{Machine, OverlayAnswer, OverlayRequest};
 use raftcache_core::types::batch_commit::{CommitId, CommitVote};
 use raftcache_core::types::commands::{CommitRecord, Prepare};
-use raftcache_core::types::{Command, Error, Write};
+use raftcache_core::types::{Command, Error, Reply, Write};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep_until;
 
@@ -43,6 +43,15 @@ struct CurrentHold {
     assembly: Option<OwnedSemaphorePermit>,
 }
 
+/// Whether a logged reply is that of a script with messages.
+fn has_published(reply: &Reply) -> bool {
+    match reply {
+        Reply::Resp(packed) => packed.is_push(),
+        Reply::Transaction(replies) => replies.iter().any(has_published),
+        _ => false,
+    }
+}
+
 impl Batcher {
     /// Grants the next hold, and returns when it has ended. No entry may be in flight.
     pub(super) async fn hold(&mut self, stamp: Stamp) {
@@ -56,8 +65,8 @@ impl Batcher {
             index: self.replica.applied_index(),
             stamp_ms: stamp.at_ms,
             clock: stamp.clock_update,
-            recoveries: match self.replica.with_machine(Machine::level).has_numbered_messages() {
-                true => self.turns.link.recoveries.load(Ordering::Relaxed),
+            early_commits: match self.replica.with_machine(Machine::level).has_numbered_messages() {
+                true => self.turns.link.early_commits.load(Ordering::Relaxed),
                 false => 0,
             },
         };
@@ -177,6 +186,11 @@ impl Batcher {
             || prepare.body.after_index != hold.held.index
         {
             return responder.respond(Ok(Response::Lapsed));
+        }
+        if prepare.participants.len() == 1
+            && prepare.body.replies().any(|it| has_published(&it.reply))
+        {
+            self.turns.link.on_early_commit();
         }
         let (growth, is_long) = (prepare.body.growth_bytes, prepare.body.is_long);
         let writes = vec![Write::from(Command::from(CommitRecord::Prepare(prepare)))];

@@ -224,7 +224,7 @@ mod tests {
                         index: 1,
                         stamp_ms: 0,
                         clock,
-                        recoveries: 0,
+                        early_commits: 0,
                     });
                 }
                 _ if !is_held => return Response::Lapsed,

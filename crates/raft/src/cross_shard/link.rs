@@ -60,10 +60,10 @@ impl LockedCommit {
 pub(crate) struct BatchLink {
     /// When a batch last needed an idle time, which this follower does not know.
     pub(crate) needed_leader_at: parking_lot::Mutex<Option<Instant>>,
-    /// When this replica began to lead, or to recover a batch. The next entry with messages takes it.
+    /// When this replica began to lead, or of the last `on_early_commit`. The next entry with messages takes it.
     pub(crate) taken_over_at: parking_lot::Mutex<Option<Instant>>,
-    /// See `Held::recoveries`.
-    pub(crate) recoveries: AtomicU64,
+    /// See `Held::early_commits`.
+    pub(crate) early_commits: AtomicU64,
     pub(crate) generation: OnceLock<Generation>,
     pub(crate) participants: OnceLock<Weak<dyn Participants>>,
     /// Empty unless this replica leads. It lags the machine, so it only decides how long to wait.
@@ -86,6 +86,12 @@ impl Drop for ReaderTurn<'_> {
 }
 
 impl BatchLink {
+    /// A batch may commit here before its coordinator has sent its messages. Later messages must follow those.
+    pub(crate) fn on_early_commit(&self) {
+        *self.taken_over_at.lock() = Some(now());
+        self.early_commits.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn reader_turn(&self) -> ReaderTurn<'_> {
         self.readers.fetch_add(1, Ordering::AcqRel);
         ReaderTurn(self)

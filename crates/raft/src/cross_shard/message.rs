@@ -22,8 +22,8 @@ use raftcache_core::types::wire::{self, get_u8, get_u32, get_varint, put_varint}
 use raftcache_core::types::{ClockUpdate, Command, Error, Generation, NodeId, Reply, ShardId};
 
 const WHAT: &str = "cross-shard frame";
-/// Precedes a response, with `Held::recoveries` unless that is 0.
-const RECOVERIES: u8 = 48;
+/// Precedes a response, with `Held::early_commits` unless that is 0.
+const EARLY_COMMITS: u8 = 48;
 
 /// Asks a leader to stop proposing. A batch gets at most one hold from a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,8 +45,8 @@ pub struct Held {
     pub index: u64,
     pub stamp_ms: u64,
     pub clock: ClockUpdate,
-    /// The batches that this leader has begun to recover. Their coordinators may still have messages. 0 below level 6.
-    pub recoveries: u64,
+    /// Grows when a batch may have committed before its coordinator sent its messages. 0 below level 6.
+    pub early_commits: u64,
 }
 
 impl Held {
@@ -58,14 +58,14 @@ impl Held {
         put_clock(out, &self.clock);
     }
 
-    fn decode(input: &mut Bytes, recoveries: u64) -> Result<Self, wire::Error> {
+    fn decode(input: &mut Bytes, early_commits: u64) -> Result<Self, wire::Error> {
         Ok(Held {
             generation: Generation(get_u32(input, WHAT)?),
             term: get_varint(input, WHAT)?,
             index: get_varint(input, WHAT)?,
             stamp_ms: get_varint(input, WHAT)?,
             clock: get_clock(input)?,
-            recoveries,
+            early_commits,
         })
     }
 }
@@ -311,10 +311,10 @@ impl Response {
         let mut frame = BytesMut::new();
         let out = &mut frame;
         if let Ok(Response::Held(held) | Response::HeldBeside(held, _)) = result
-            && held.recoveries > 0
+            && held.early_commits > 0
         {
-            out.put_u8(RECOVERIES);
-            put_varint(out, held.recoveries);
+            out.put_u8(EARLY_COMMITS);
+            put_varint(out, held.early_commits);
         }
         match result {
             Err(error) => {
@@ -365,20 +365,20 @@ impl Response {
 
     pub fn decode(mut payload: Bytes) -> Result<Result<Response, Error>, wire::Error> {
         let input = &mut payload;
-        let (recoveries, tag) = match get_u8(input, WHAT)? {
-            RECOVERIES => (get_varint(input, WHAT)?, get_u8(input, WHAT)?),
+        let (early_commits, tag) = match get_u8(input, WHAT)? {
+            EARLY_COMMITS => (get_varint(input, WHAT)?, get_u8(input, WHAT)?),
             tag => (0, tag),
         };
         let result = match tag {
             0 => Err(get_error(input)?),
-            1 => Ok(Response::Held(Held::decode(input, recoveries)?)),
+            1 => Ok(Response::Held(Held::decode(input, early_commits)?)),
             2 => Ok(Response::Done),
             3 => Ok(Response::Lapsed),
             4 => Ok(Response::Blocked),
             5 => Ok(Response::Overlay(OverlayAnswer::decode(input)?)),
             6 => Ok(Response::Vote(CommitVote::decode(input)?)),
             7 => Ok(Response::HeldBeside(
-                Held::decode(input, recoveries)?,
+                Held::decode(input, early_commits)?,
                 Arc::new(OverdueBatches::decode(input)?),
             )),
             16 => Ok(Response::Contents {

@@ -99,7 +99,7 @@ mod tests {
             index: 1,
             stamp_ms: 0,
             clock,
-            recoveries: 0,
+            early_commits: 0,
         };
         let [first, same_batch, other_batch] = [1, 1, 2].map(|counter| {
             LocalOverlay::new(replica.clone(), CommitId { seed: 1, counter }, &held)

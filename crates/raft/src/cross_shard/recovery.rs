@@ -1,7 +1,6 @@
 //! Finishes a prepared batch whose coordinator is silent. Only votes decide; a time-out never aborts (INV-9).
 //! Also logs the steps of a committed swap of databases.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -124,8 +123,6 @@ async fn excuse_waits(replica: &Replica<Machine>, until: Instant) {
 
 async fn recover(link: &BatchLink, locked: &LockedCommit) {
     sleep_until(locked.recover_at).await;
-    *link.taken_over_at.lock() = Some(now());
-    link.recoveries.fetch_add(1, Ordering::Relaxed);
     let prepare = Arc::clone(&locked.prepare);
     let mut recovery = Recovery { prepare, lost: Vec::new(), timeout: ROUND_MIN };
     loop {

@@ -99,6 +99,8 @@ impl ShardGroup {
                 }
                 // The recovery of an overdue batch repeats it, and must not disturb the batches beside that one.
                 Message::Inquire { batch, lost, .. } => {
+                    // Any leader that has all votes may finish the batch.
+                    group.inner.queue.link.on_early_commit();
                     let vote = |machine: &Machine| machine.unlogged_vote(*batch, lost);
                     if let Some(vote) = group.replica().try_with_machine(vote).flatten() {
                         return Ok(Response::Vote(vote));

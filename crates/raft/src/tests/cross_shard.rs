@@ -253,7 +253,10 @@ async fn a_silent_participant_blocks_only_the_locked_slots_until_it_votes() {
     assert!(matches!(answers[..], [Answer::NotOwner(_), Answer::Value(Some(_))]), "{answers:?}");
     let hold = shard.send(hold_of(2, shard.node)).await;
     let hold = Response::decode(Response::encode(&hold)).unwrap();
-    assert!(matches!(hold, Ok(Response::HeldBeside(held, _)) if held.recoveries > 0), "{hold:?}");
+    assert!(
+        matches!(hold, Ok(Response::HeldBeside(held, _)) if held.early_commits > 0),
+        "{hold:?}"
+    );
     assert_eq!(shard.leader.locked_batches()[0].silent, [OTHER]);
     *shard.peers.other_vote.lock() = Some(CommitVote::Committed);
     shard.cluster.until("recovery", |_| shard.leader.locked_batches().is_empty()).await;

@@ -12,7 +12,7 @@ use raftcache_core::types::{Error, Generation, Reason, Reply, ShardId};
 use super::coordinator::QueuedRequest;
 use super::holds::BatchHolds;
 
-/// The term and the recoveries of each shard at its last batch with messages, and the takeover that the first such batch began.
+/// The term and the early commits of each shard at its last batch with messages, and the takeover that the first such batch began.
 pub(super) type KnownTerms = BTreeMap<ShardId, ((Generation, u64, u64), Takeover)>;
 
 /// Call it before `Prepare` is sent. `None` if the replies have no messages, or carry them to the clients' nodes.
@@ -35,7 +35,7 @@ pub(super) async fn begin(
     let (mut leaders, mut takeovers) = (BTreeSet::new(), Vec::new());
     for &shard in &shards {
         let (leader, held) = holds.get(shard)?;
-        let term = (held.generation, held.term, held.recoveries);
+        let term = (held.generation, held.term, held.early_commits);
         let mut terms = holds.coordinator.terms.lock();
         let known = terms.remove(&shard).filter(|(known, _)| *known == term);
         let takeover = known.map_or_else(|| broker.take_over(shard, now()), |(_, begun)| begun);
