@@ -323,6 +323,9 @@ impl Importer<'_, '_> {
             }
             let Uncounted { present, failure } =
                 count(&mut self.restored, entries, answer, &mut retries);
+            for entry in failure.as_ref().and(retries.back()).into_iter().flatten() {
+                self.present_keys.written_queues.note_retry(&entry.key);
+            }
             let mut has_gone = false;
             if !present.is_empty() {
                 // Such as a queue that a worker has emptied since.

@@ -4,7 +4,7 @@
 //! because it changes atomically with them, and a flush must remove both. A field is the hash of a key. Its value is the
 //! digest of the old elements, followed by the list's end and the next rank while pages are left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftcache_client::CallReply;
@@ -20,6 +20,8 @@ use crate::redis_server::connection::command;
 
 /// This field says that a restore has written queues without a field of their own.
 pub(super) const UNRECORDED_FIELD: &str = "*";
+/// This value says that a restore may have written the key.
+const UNKNOWN_VALUE: &str = "?";
 /// The queues that a restore without `--merge` records.
 const WRITTEN_MAX: usize = 10_000;
 const FIELDS_PER_CALL: usize = 128;
@@ -71,6 +73,7 @@ pub(super) async fn read_fields(
 #[derive(Default)]
 pub(super) struct WrittenQueues {
     fields: BTreeMap<Database, BTreeMap<String, String>>,
+    retried: BTreeSet<String>,
     count: usize,
 }
 
@@ -92,10 +95,26 @@ impl WrittenQueues {
         Ok(())
     }
 
+    /// For a key that differs, and so was not written unless a lost attempt did that.
     pub fn remove(&mut self, stored_key: &[u8]) {
-        if let Some(fields) = self.fields.get_mut(&Database::of(stored_key)) {
+        if let Some(fields) = self.fields.get_mut(&Database::of(stored_key))
+            && !self.retried.contains(&field_of(stored_key))
+        {
             fields.remove(&field_of(stored_key));
+        } else if let Some(value) = self.value_mut(stored_key) {
+            UNKNOWN_VALUE.clone_into(value);
         }
+    }
+
+    /// For a key whose request has failed, perhaps after its write.
+    pub fn note_retry(&mut self, stored_key: &[u8]) {
+        if self.value_mut(stored_key).is_some() {
+            self.retried.insert(field_of(stored_key));
+        }
+    }
+
+    fn value_mut(&mut self, stored_key: &[u8]) -> Option<&mut String> {
+        self.fields.get_mut(&Database::of(stored_key))?.get_mut(&field_of(stored_key))
     }
 
     /// Replaces the records with the statement that they are missing.
@@ -126,4 +145,21 @@ impl WrittenQueues {
 
 fn unrecorded() -> BTreeMap<String, String> {
     BTreeMap::from([(UNRECORDED_FIELD.to_owned(), String::new())])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_that_differs_after_a_lost_reply_may_have_been_written() {
+        let fields = ["left", "lost", "written"].map(|key| (field_of(key.as_bytes()), key.into()));
+        let fields = BTreeMap::from([(Database::ZERO, fields.into())]);
+        let mut queues = WrittenQueues { fields, ..WrittenQueues::default() };
+        [&b"lost"[..], b"written"].into_iter().for_each(|key| queues.note_retry(key));
+        [b"left", b"lost"].into_iter().for_each(|key| queues.remove(key));
+        let values =
+            ["left", "lost", "written"].map(|key| queues.value_mut(key.as_bytes()).cloned());
+        assert_eq!(values, [None, Some("?".to_owned()), Some("written".to_owned())]);
+    }
 }
