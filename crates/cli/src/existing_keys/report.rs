@@ -237,7 +237,7 @@ impl DifferenceReport {
         Ok(written.map_err(unwritable)?)
     }
 
-    fn count(&self, action: KeyAction) -> u64 {
+    pub fn count(&self, action: KeyAction) -> u64 {
         self.counts.get(&action).copied().unwrap_or(0)
     }
 
