@@ -47,9 +47,8 @@ fn shifting_batch(machine: &Machine, index: u64) -> Batch {
 }
 
 /// One replica is rebuilt again and again from snapshots that were taken while entries moved.
-#[test]
-fn replicas_with_different_layouts_stay_equal() {
-    let (mut machine, mut index) = (Machine::new(config(4 << 20)), 0);
+fn compare_layouts(level: Level) -> Machine {
+    let (mut machine, mut index) = (Machine::new(config_at(level, 4 << 20)), 0);
     while index < 600 {
         let (mut restorer, mut log) = (MachineRestorer::new(), Vec::new());
         machine.snapshot_begin();
@@ -71,8 +70,15 @@ fn replicas_with_different_layouts_stay_equal() {
         }
     }
     assert!(machine.stats().evictions > 0 && machine.stats().expirations > 0);
+    machine
+}
+
+#[test]
+fn replicas_with_different_layouts_stay_equal() {
+    compare_layouts(Level::MAX);
+    let mut machine = compare_layouts(Level::FIVE);
     // Recorded from the packed keyspace. The fixtures in `tests/fixtures` hold the digests of level 1.
-    // These commands have the same effect at every level, but a digest includes its level.
+    // These commands have the same effect up to level 5, but a digest includes its level.
     machine.level = Level::ONE;
     assert_eq!(machine.digest(), 2_362_964_144_915_501_278, "apply has changed");
 }
