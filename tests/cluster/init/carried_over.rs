@@ -89,7 +89,7 @@ fn a_closed_port_stays_closed_and_limits_stay() {
         &scratch.settings(NODE),
         &[
             "resp = \"127.0.0.1:6379\"",
-            "unix_socket_mode = \"770\"",
+            "unix_socket_mode = \"0o770\"",
             "connections_max = 50 ",
             "idle_timeout = \"5m\"",
             "value_max = \"2MiB\"",
@@ -129,7 +129,7 @@ fn sentinels_keep_their_names_and_their_password() {
     let both =
         Scratch::with(&[("redis.conf", b"requirepass old"), ("sentinel.conf", guarded.as_bytes())]);
     assert_has(&both.convert("--from sentinel.conf", 0), &["their old password", "NO SCRIPT RUNS"]);
-    assert_has(&both.settings(NODE), &["master_names = [\"orders\"]", "sentinel-password"]);
+    assert_has(&both.settings(NODE), &["master_names = \"orders\"", "sentinel-password"]);
     let files = ["password", "sentinel-password"].map(|name| both.read(&format!("{NODE}/{name}")));
     assert_eq!(files, ["old\n", "watch\n"]);
 

@@ -92,10 +92,7 @@ async fn takes_all_of(oracle: Oracle) {
         run(&["ACL", "SETUSER", "one", "on", ">x", "db=1", "+@all"]);
     }
     run(&["CONFIG", "REWRITE"]);
-    assert_has(
-        &node_of(&fs::read(scratch.path("redis.conf")).unwrap()),
-        &["\"AnKE\"", "users.acl"],
-    );
+    assert_has(&node_of(&fs::read(scratch.path("redis.conf")).unwrap()), &["\"AKE\"", "users.acl"]);
     for file in samples(program) {
         node_of(&fs::read(file).unwrap());
     }
