@@ -230,12 +230,17 @@ fuzz: ## Coverage-guided random input for every parser, FUZZ_S seconds each (600
 	@FUZZ_S="$(FUZZ_S)" $(call with,CARGO) tests/fuzz/guided/run.sh $(FUZZ_TARGETS)
 
 ##@ Test with other programs
-.PHONY: test-libraries test-grpc test-applications test-package test-proxy test-monitoring test-console test-chart test-kubernetes
+.PHONY: test-libraries test-undo test-grpc test-applications test-package test-proxy test-monitoring test-console test-chart test-kubernetes
 
 test-libraries: PROFILE = dev
 test-libraries: ## Run Redis client libraries while leaders are killed: docs/reference/libraries.md
 	@$(SERVER)
 	exec tests/libraries/run.sh --binary "$$binary"
+
+test-undo: PROFILE = dev
+test-undo: ## Undo a flush under workers of rq, Celery and BullMQ, with the manual's commands: docs/internals/testing.md
+	@$(SERVER)
+	exec tests/libraries/python.sh tests/libraries/undo.py "$$binary"
 
 test-grpc: PROFILE = dev
 test-grpc: ## Run gRPC libraries and the examples in Python and Go (FILTER=name; TIER=all: longer): docs/internals/testing.md

@@ -1,7 +1,8 @@
 """One job for each queue library, with its producer and its worker. The job appends its token to a file.
 
-Usage, for a worker: job_apps.py LIBRARY URL NAME [MASTER]
+Usage, for a worker: job_apps.py LIBRARY URL NAME [MASTER | PREFIX]
 With the name of a master, which Celery and rq take, URL is sentinel://HOST:PORT;sentinel://HOST:PORT...
+BullMQ takes the prefix of its keys.
 """
 
 import asyncio
@@ -131,10 +132,10 @@ class Dramatiq:
 
 
 class BullMq:
-    def __init__(self, url, name):
+    def __init__(self, url, name, prefix="bull"):
         import bullmq
 
-        self.name, self.options = name, {"connection": url}
+        self.name, self.options = name, {"connection": url, "prefix": prefix}
         self.run = asyncio.Runner().run
         self.queue = bullmq.Queue(name, self.options)
 

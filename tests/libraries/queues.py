@@ -37,15 +37,15 @@ def stop_workers():
 
 
 @contextmanager
-def running_worker(library, url, name):
+def running_worker(library, url, name, *more):
     """Starts a worker, and yields its producer."""
     with tempfile.TemporaryDirectory() as directory:
         log = Path(directory, "log")
-        command = [sys.executable, HERE / "job_apps.py", library, url, name]
+        command = [sys.executable, HERE / "job_apps.py", library, url, name, *more]
         with log.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, process_group=0) as worker:
             WORKERS.add(worker.pid)
             try:
-                yield APPS[library](url, name)
+                yield APPS[library](url, name, *more)
                 assert "Traceback" not in log.read_text(), "the worker met an error"
             except Exception as error:
                 error.add_note(f"the worker's log ends with:\n{log.read_text()[-3000:]}")
