@@ -27,7 +27,8 @@ from benches.local_cluster import PATIENCE_S
 
 NODE, NOWHERE, NAME_SERVER = "127.0.0.11", "127.0.0.12", "127.0.0.53"
 PROXY_PORT = 6380
-PAUSE_S = 0.5
+# The node runs between two pauses, or they would be one. Their period differs from that of the checks, so some check meets one.
+PAUSE_S, RUN_S = 0.5, 0.3
 CLIENTS = 10_000
 # For HAProxy's listener, checks and threads.
 SPARE_DESCRIPTORS = 200
@@ -85,8 +86,8 @@ class Stage:
 def a_pause_closes_no_new_client(stage):
     with stage.proxy():
         eventually(stage.write)
-        # The pauses add up to more than the time between two checks.
-        for _ in range(4):
+        for _ in range(5):
+            time.sleep(RUN_S)
             with ExitStack() as stack:
                 stage.node.send_signal(signal.SIGSTOP)
                 try:

@@ -28,6 +28,8 @@ OLD_JOBS, NEW_JOBS = 40, 3
 OLD_INVOICES, NEW_INVOICES = 90, 3
 # By library: the jobs that a worker runs at once, and those that it takes from the queue.
 RUNNING, TAKEN = {"rq": 1, "celery": 2, "bullmq": 1}, {"rq": 1, "celery": 10, "bullmq": 1}
+# The guide says to leave the keys that begin so.
+OF_WORKERS = ("rq:worker:", "rq:execution", "rq:job:", "_kombu.binding_deadlines")
 WAITING_KEY = {"rq": "rq:queue:{}", "celery": "{}", "bullmq": "bull:{}:wait"}
 
 
@@ -37,7 +39,8 @@ def commands(heading):
 
 
 def named_keys(output):
-    return set(re.findall(r'(?m)^  database 0, key "(.*?)"', output))
+    """Those that are left to decide."""
+    return set(re.findall(r'(?m)^  database 0, key "(.*?)"', output.partition(" DIFFER ")[2]))
 
 
 class Queue:
@@ -151,7 +154,7 @@ def every_old_and_new_job_of_rq_and_celery_runs_once(incident):
     left = named_keys(incident.expect(merge, 1))
     equal([queue.waiting() for queue in busy], [queue.backlog + NEW_JOBS for queue in busy])
     for keys in foreseen, left:
-        equal({key for key in keys if not key.startswith(("rq:worker:", "rq:job:", "_kombu.binding_deadlines"))}, {"invoice"})
+        equal({key for key in keys if not key.startswith(OF_WORKERS)}, {"invoice"})
     for queue in busy:
         queue.release()
     for queue in busy + idle:
