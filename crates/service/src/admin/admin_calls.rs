@@ -194,7 +194,9 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     async fn change_follow(&self, order: FollowOrder, deadline: Instant) -> Result<(), Error> {
         self.inner.wait_until_serving(deadline).await?;
-        self.inner.control.change_follow(order, deadline).await
+        let promotes = matches!(order, FollowOrder::Promote);
+        self.inner.control.change_follow(order, deadline).await?;
+        if promotes { self.inner.raise_versions_of_promoted(deadline).await } else { Ok(()) }
     }
 
     async fn list_locks(

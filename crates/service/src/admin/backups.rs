@@ -26,16 +26,18 @@ const EXACT_EPOCH_MAX: u32 = 7;
 /// 2025-01-01. Never make it later: the versions of a restore would then go back.
 const VERSIONS_ORIGIN_UNIX_MS: u64 = 1_735_689_600_000;
 
-/// The version after which a cluster continues, if it restores a backup whose highest version is `saved`.
-///
-/// Another cluster may have restored the backup before, and only the clock orders the two. So the version begins within
-/// its epoch at the microseconds since the origin, which grow faster than a shard assigns versions.
-fn version_after_restore(saved: Version, unix_ms: u64) -> Version {
+/// Clusters that take over from the same one know nothing of each other, so only the clock orders them. Their versions
+/// begin within their epoch at the microseconds since the origin, which grow faster than a shard assigns versions.
+fn version_at(epoch: u32, unix_ms: u64) -> Version {
     let micros = unix_ms.saturating_sub(VERSIONS_ORIGIN_UNIX_MS).saturating_mul(1_000);
-    let begin = |epoch| Version(versions_from(epoch).saturating_add(micros));
+    Version(versions_from(epoch).saturating_add(micros))
+}
+
+/// The version after which a cluster continues, if it restores a backup whose highest version is `saved`.
+fn version_after_restore(saved: Version, unix_ms: u64) -> Version {
     let epoch = (version_epoch(saved) + EPOCHS_SKIPPED).min(VERSION_EPOCH_MAX);
-    let exact = begin(epoch.min(EXACT_EPOCH_MAX));
-    if exact > saved { exact } else { begin(epoch) }
+    let exact = version_at(epoch.min(EXACT_EPOCH_MAX), unix_ms);
+    if exact > saved { exact } else { version_at(epoch, unix_ms) }
 }
 
 impl<G: LocalGroup> Inner<G> {
@@ -103,9 +105,22 @@ impl<G: LocalGroup> Inner<G> {
         above: Version,
         deadline: Instant,
     ) -> Result<Version, Error> {
-        let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
-        let above = version_after_restore(above, peers.wall_ms());
-        let epoch = version_epoch(above);
+        let above = version_after_restore(above, self.cluster_time_ms()?);
+        self.raise_all(version_epoch(above), above, deadline).await.map(|()| above)
+    }
+
+    /// Orders a promotion after the restores of its source's backups, which skip to the same epoch.
+    pub(crate) async fn raise_versions_of_promoted(&self, deadline: Instant) -> Result<(), Error> {
+        let epoch = self.dispatcher.router.table().follow.role.version_epoch;
+        // The promotion has put its epoch into the table.
+        self.raise_all(0, version_at(epoch, self.cluster_time_ms()?), deadline).await
+    }
+
+    fn cluster_time_ms(&self) -> Result<u64, Error> {
+        Ok(self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?.wall_ms())
+    }
+
+    async fn raise_all(&self, epoch: u32, above: Version, deadline: Instant) -> Result<(), Error> {
         let mut raised: Vec<ShardId> = Vec::new();
         loop {
             // First in the table, for later generations; then in each group, including those added meanwhile.
@@ -114,7 +129,7 @@ impl<G: LocalGroup> Inner<G> {
             let new = table.active_shards().filter(|shard| !raised.contains(shard));
             let new: Vec<ShardId> = new.collect();
             if new.is_empty() {
-                return Ok(above);
+                return Ok(());
             }
             let raise = || Command::RaiseVersions(RaiseVersions { above });
             let raises =
