@@ -6,8 +6,15 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftcache_admin_model::StatusPage;
-use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
+use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_client::CallReply;
 use raftcache_core::text::units::time::millis;
+
+use crate::connection::target::Target;
+use crate::data::keys::connect;
+
+/// A plain call cannot run `TIME`.
+const TIME_SCRIPT: &str = "local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000";
 
 /// The cluster's time minus the boot clock; 0 until a node has told its time.
 static OFFSET_MS: AtomicU64 = AtomicU64::new(0);
@@ -16,7 +23,7 @@ fn boot_ms() -> u64 {
     SystemClock.boot_us() / 1_000
 }
 
-/// Milliseconds since the Unix epoch. By this machine's clock until a node has told its time, which none below level 6 does.
+/// Milliseconds since the Unix epoch. By this machine's clock until a node has told its time.
 pub(crate) fn now_ms() -> u64 {
     match OFFSET_MS.load(Ordering::Relaxed) {
         0 => SystemClock.wall_ms(),
@@ -24,9 +31,32 @@ pub(crate) fn now_ms() -> u64 {
     }
 }
 
+/// Sets the clock for a command that writes TTLs. A node of 0.1.5 has no time in its status, so a script asks it.
+///
+/// # Errors
+/// If no node answers.
+pub(crate) async fn synchronize(target: &Target) -> anyhow::Result<()> {
+    Box::pin(target.diagnosed_page()).await?;
+    if OFFSET_MS.load(Ordering::Relaxed) != 0 {
+        return Ok(());
+    }
+    let client = Box::pin(connect(target)).await?;
+    let asked_at = now();
+    match Box::pin(client.call(["EVAL_RO", TIME_SCRIPT, "0"])).await {
+        Ok(CallReply::Integer(told_ms)) => set(told_ms.unsigned_abs(), asked_at),
+        _ => eprintln!("warning: the node does not tell its time, so this machine's clock is used"),
+    }
+    Ok(())
+}
+
 /// Sets the clock by a page that has just arrived.
 pub(crate) fn observe(page: &StatusPage, asked_at: Instant) {
-    let Some(told_ms) = page.status.unix_ms else { return };
+    if let Some(told_ms) = page.status.unix_ms {
+        set(told_ms, asked_at);
+    }
+}
+
+fn set(told_ms: u64, asked_at: Instant) {
     let now_ms = corrected_ms(now_ms(), told_ms, millis(asked_at.elapsed()));
     OFFSET_MS.store(now_ms.wrapping_sub(boot_ms()), Ordering::Relaxed);
 }

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 
+use crate::cluster_clock;
 use crate::connection::target::Target;
 use crate::exit::Error;
 use crate::redis_server::CLOCK_DIFFERENCE_MS_MAX;
@@ -12,8 +13,7 @@ pub(super) async fn check_clocks(
     masters: &RedisMasters<'_>,
     target: &Target,
 ) -> anyhow::Result<()> {
-    // The page sets the cluster's clock.
-    Box::pin(target.diagnosed_page()).await?;
+    cluster_clock::synchronize(target).await?;
     for master in masters.all() {
         let Some(ahead_ms) = masters.connect(master).await?.clock_offset_ms().await? else {
             continue;

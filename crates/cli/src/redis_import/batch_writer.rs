@@ -20,6 +20,7 @@ pub(crate) use super::imported_key::{ImportedKey, ImportedValue};
 use super::replication::delete_existing;
 use super::totals::ImportTotals;
 use super::{ImportOptions, RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::cluster_clock;
 use crate::connection::target::{Target, json, refused};
 use crate::data::keys::connect;
 use crate::existing_keys::{DifferenceReport, KeyAction, KeyComparer};
@@ -64,6 +65,7 @@ impl BatchWriter {
         let differences = DifferenceReport::new(&options.differences, "source")?;
         let page = Box::pin(target.diagnosed_page()).await?;
         crate::admin::shard_recovery::refuse_closed(&page.table, "imported")?;
+        cluster_clock::synchronize(target).await?;
         let mut nodes = ImportNode::find_all(target, &page).await?;
         let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
         let target = Target { addrs, ..target.clone() };

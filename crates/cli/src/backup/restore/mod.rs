@@ -35,6 +35,7 @@ use super::reservation::with_reserved;
 use super::restore_settings::{SettingKind, SettingsPlan};
 use super::store::Location;
 use super::verify::Inventory;
+use crate::cluster_clock;
 use crate::connection::target::{Target, refused};
 use crate::existing_keys::{DifferenceArgs, DifferenceReport, KeyComparer};
 use crate::exit::{Error, after_output};
@@ -113,6 +114,7 @@ async fn writable_cluster(target: &Target) -> anyhow::Result<Connections<'_>> {
             "the cluster is a read-only follower; raftcache follow promote makes it writable";
         return Err(Error::Usage(format!("{problem} (nothing was restored)")).into());
     }
+    cluster_clock::synchronize(target).await?;
     Ok(connections)
 }
 

@@ -34,6 +34,7 @@ use super::batch_writer::BatchWriter;
 use super::rdb_file::{RdbItem, RdbKey, name_module_data};
 use super::totals::ImportTotals;
 use super::{ImportOptions, PROGRESS_INTERVAL};
+use crate::cluster_clock;
 use crate::connection::target::Target;
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
@@ -50,8 +51,7 @@ pub(super) async fn run(
         writeln!(stderr(), "{note}").map_err(io::Error::other)?;
     }
     let mut progress = Progress::on_stderr();
-    // The replay needs the cluster's clock, which the page sets.
-    Box::pin(target.diagnosed_page()).await?;
+    cluster_clock::synchronize(target).await?;
     let replay = Box::new(FileReplay::run(&files, &mut progress).map_err(refused)?);
     for warning in replay.warnings.iter().filter(|it| !files.notes.contains(it)) {
         writeln!(stderr(), "{warning}").map_err(io::Error::other)?;
