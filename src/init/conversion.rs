@@ -137,6 +137,7 @@ impl Conversion<'_> {
         self.ports(RESP_PORT)?;
         self.unix_socket()?;
         self.notifications()?;
+        self.rest.retain(|line| line.name != "databases" || line.values != [b"16"]);
         self.numbers()
     }
 

@@ -20,6 +20,8 @@ impl Conversion<'_> {
     /// `is_alone` if the file of the master is not given.
     pub(super) fn sentinel(&mut self, is_alone: bool) -> Result<(), String> {
         let lines = self.take_all("sentinel");
+        // A Sentinel has no data.
+        self.take("dir");
         self.master_names(&lines)?;
         self.sentinel_password()?;
         if is_alone {
@@ -27,8 +29,10 @@ impl Conversion<'_> {
         } else {
             self.port("port", SENTINEL_PORT, SENTINEL_PORT)?;
             let has_tls = self.port("tls-port", 0, SENTINEL_PORT)?;
-            if has_tls == (self.plan.redis_tls() == PortTls::Off) {
-                self.left.push("the choice of TLS: it is that of the Redis ports".to_owned());
+            self.rest.retain(|line| !line.name.starts_with("tls-"));
+            if has_tls || self.plan.redis_tls() != PortTls::Off {
+                self.left
+                    .push("TLS and certificates: they are those of the Redis ports".to_owned());
             }
         }
         let mut options = BTreeSet::from_iter(lines.iter().map(option));

@@ -78,6 +78,13 @@ impl Conversion<'_> {
                 denials.push(denial);
             }
         }
+        // In Redis, no client can bring such a command back.
+        if !denials.is_empty() {
+            denials.push(b"-acl|setuser".to_vec());
+            self.left.push(format!(
+                "ACL SETUSER: only {ADMIN_USER} may run it, because it could allow a renamed command"
+            ));
+        }
         Ok(denials)
     }
 

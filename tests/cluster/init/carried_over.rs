@@ -49,6 +49,8 @@ async fn renamed_commands_are_denied_and_commands_find_the_local_node() {
             let refusal = redis::cmd(name).arg(argument).exec(&mut connection).unwrap_err();
             assert_eq!(refusal.code(), Some("NOPERM"), "{login}: {name}");
         }
+        let undo = redis::cmd("ACL").arg(&["SETUSER", "shop", "+flushall"]).exec(&mut connection);
+        assert_eq!(undo.unwrap_err().code(), Some("NOPERM"), "{login}");
     }
     let is_local = |line: &str| succeeds(scratch.command(line), "RAFTCACHE_CONFIG", &file);
     for line in ["status", "health", "node list", "get a", "get a --user shop --password new"] {
@@ -76,7 +78,7 @@ fn a_default_user_with_denials_gets_a_password_of_its_own() {
     let [admin, default] = ["password", "default-password"]
         .map(|name| scratch.read(&format!("raftcache-cluster/{name}")));
     assert!(default.len() > 32 && default != admin);
-    assert_has(&scratch.read(&format!("{NODE}/users.acl")), &["+@all -config\n"]);
+    assert_has(&scratch.read(&format!("{NODE}/users.acl")), &["+@all -config -acl|setuser\n"]);
 }
 
 #[test]
