@@ -91,6 +91,9 @@ async fn keys_that_differ_are_named_and_equal_ones_are_no_problem() {
     assert_eq!(listed(&cluster, "replaced"), all);
     assert_eq!(run(&cluster, "SELECT 3\nGET invoice").await, "+OK 3");
     restore(&cluster, &backup, &["--replace"], 0);
+    run(&cluster, "HEXPIRE hash 1000 FIELDS 1 7").await;
+    assert_eq!(restore(&cluster, &backup, &[], 1)["different"], 1);
+    run(&cluster, "HPERSIST hash FIELDS 1 7").await;
     assert_eq!(restore(&cluster, &backup, &[], 0)["present"], 13);
 }
 
@@ -117,6 +120,7 @@ async fn a_merge_joins_what_has_one_meaning_and_adds_nothing_twice() {
     run(&cluster, "LPOP queue 2\nLPOP idle\nZPOPMIN zset\nSREM set a").await;
     let decided = ["--merge", "--exclude", "[cj]o*", "--exclude", "ids", "--exclude", "scores"];
     assert_eq!(restore(&cluster, &backup, &decided, 0)["restored_earlier"], 5);
+    assert_eq!(listed(&cluster, "restored_earlier"), "hash idle queue set zset");
     assert_eq!(run(&cluster, "LLEN queue\nLLEN idle\nZCARD zset\nSCARD set").await, ":1 :0 :2 :1");
 }
 
@@ -139,6 +143,29 @@ async fn a_merge_knows_the_queues_that_an_earlier_restore_has_written() {
     assert_eq!(listed(&cluster, "left"), "busy");
     run(&cluster, "FLUSHALL").await;
     assert_eq!(restore(&cluster, &later, &["--merge"], 0)["written"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_an_earlier_merge_found_equal_is_not_taken_as_restored() {
+    let _turn = half_a_turn().await;
+    let (cluster, backup) = backed_up("SADD admins a b\nSADD grown a").await;
+    restore(&cluster, &backup, &["--merge"], 0);
+    run(&cluster, "DEL admins\nSADD grown b").await;
+    restore(&cluster, &backup, &["--merge"], 1);
+    assert_eq!(listed(&cluster, "left"), "admins");
+    run(&cluster, "DEL raftcache:restored").await;
+    assert_eq!(restore(&cluster, &backup, &["--merge"], 0)["written"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_queue_is_merged_after_a_restore_of_more_queues_than_it_records() {
+    let _turn = half_a_turn().await;
+    let old = "EVAL \"for i = 1, 10100 do redis.call('sadd', i, 1) end\" 0\nRPUSH jobs a";
+    let (cluster, backup) = backed_up(old).await;
+    run(&cluster, "FLUSHALL\nRPUSH jobs b").await;
+    restore(&cluster, &backup, &[], 1);
+    assert_eq!(restore(&cluster, &backup, &["--merge", "--match", "j*"], 0)["merged"], 1);
+    assert_eq!(run(&cluster, "LRANGE jobs 0 -1").await, "*2 a b");
 }
 
 /// Pops ids as rq does, and pushes new ones until `has_ended`. Returns the ids, and the number of new ones.

@@ -278,9 +278,36 @@ impl KeyComparer {
                     _ => format!("{} {problem}", named("member", &element.name)),
                 }));
             }
+            if of == CollectionType::Hash
+                && !may_lack
+                && !page.is_empty()
+                && let Some(difference) = self.compare_deadlines(key, &page).await?
+            {
+                return Ok(Some(difference));
+            }
             start = end;
         }
         Ok(None)
+    }
+
+    async fn compare_deadlines(
+        &self,
+        key: &Bytes,
+        fields: &[SavedElement],
+    ) -> anyhow::Result<Option<String>> {
+        let mut read = command!["HPEXPIRETIME", "FIELDS", fields.len().to_string()];
+        read.extend(fields.iter().map(|field| field.name.clone()));
+        let found = items(self.scripts.read_key(key, read).await?)?;
+        let now_ms = cluster_clock::now_ms();
+        let comparer = ValueComparer { tolerance_ms: TTL_TOLERANCE_MS, now_ms };
+        Ok(fields.iter().zip(found).find_map(|(field, found)| {
+            let live_ms = match found {
+                CallReply::Integer(at_ms) => u64::try_from(at_ms).ok(),
+                _ => None,
+            };
+            let difference = comparer.deadlines(field.expire_at_ms, live_ms)?;
+            Some(format!("{} {difference}", named("field", &field.name)))
+        }))
     }
 }
 

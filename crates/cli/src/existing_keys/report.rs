@@ -68,6 +68,8 @@ pub enum KeyAction {
     Written,
     Replaced,
     Merged,
+    /// An earlier restore has added its old elements.
+    RestoredEarlier,
     Left,
 }
 

@@ -28,6 +28,7 @@ use crate::backup::directory::{BackupDirectory, BackupPart};
 use crate::backup::part_batches::{Entries, PartBatches, RestorePass, SORT_LIMITS, request_kind};
 use crate::cluster_clock;
 use crate::connection::target::denial;
+use crate::existing_keys::KeyAction;
 use crate::exit::Error;
 use crate::progress::Progress;
 
@@ -53,6 +54,8 @@ pub(super) struct ImportMode {
 #[derive(Default, PartialEq, Debug)]
 struct Uncounted {
     present: Entries,
+    /// Some of `present` were written or refused instead.
+    is_mixed: bool,
     /// Why the request failed.
     failure: Option<String>,
 }
@@ -67,7 +70,9 @@ fn count(
     match answer {
         Ok(mut answer) => {
             // A node of 0.1.5 does not tell which keys exist, so the comparison counts all.
-            if answer.present > 0 && answer.present_at.is_empty() {
+            let is_untold = answer.present > 0 && answer.present_at.is_empty();
+            let is_mixed = is_untold && answer.written + answer.refused > 0;
+            if is_untold {
                 let positions = 0..entries.len() as u32;
                 answer.present_at =
                     positions.filter(|at| !answer.unfinished.contains(at)).collect();
@@ -83,7 +88,7 @@ fn count(
             };
             let failure = (!answer.unfinished.is_empty()).then_some(answer.unfinished_because);
             retries.extend(failure.is_some().then(|| pick(&answer.unfinished)));
-            Uncounted { present: pick(&answer.present_at), failure }
+            Uncounted { present: pick(&answer.present_at), is_mixed, failure }
         }
         // The message is longer than the node's `clients.message_max`.
         Err(status) if status.code() == Code::OutOfRange => {
@@ -97,7 +102,7 @@ fn count(
         }
         Err(status) => {
             retries.push_back(entries);
-            Uncounted { present: Vec::new(), failure: Some(describe(&status)) }
+            Uncounted { failure: Some(describe(&status)), ..Uncounted::default() }
         }
     }
 }
@@ -266,6 +271,22 @@ impl Importer<'_, '_> {
         absent.with_context(|| self.stopped() + ", run it again")
     }
 
+    /// Returns the entries to send again, because their keys have gone since, as a queue that a worker has emptied.
+    async fn settle_present(
+        &mut self,
+        entries: Entries,
+        is_mixed: bool,
+    ) -> anyhow::Result<Entries> {
+        if !is_mixed {
+            return self.settle(entries).await;
+        }
+        entries.iter().for_each(|entry| self.present_keys.written_queues.note_retry(entry));
+        let gone = self.settle(entries).await?;
+        let why = "a node of 0.1.5 does not tell whether it was written before it was removed";
+        self.present_keys.list_absent(gone, KeyAction::Left, why, &mut self.restored)?;
+        Ok(Vec::new())
+    }
+
     /// Sends the pieces that the shard asks for, until the key is counted.
     async fn import_pieces(
         &mut self,
@@ -321,19 +342,17 @@ impl Importer<'_, '_> {
             if let Some(denial) = answer.as_ref().err().and_then(|status| denial(&addr, status)) {
                 return Err(anyhow::Error::from(denial).context(self.stopped()));
             }
-            let Uncounted { present, failure } =
+            let Uncounted { present, is_mixed, failure } =
                 count(&mut self.restored, entries, answer, &mut retries);
             for entry in failure.as_ref().and(retries.back()).into_iter().flatten() {
-                self.present_keys.written_queues.note_retry(&entry.key);
+                self.present_keys.written_queues.note_retry(entry);
             }
-            let mut has_gone = false;
-            if !present.is_empty() {
-                // Such as a queue that a worker has emptied since.
-                let gone = self.settle(whole.map_or(present, |entry| vec![entry.clone()])).await?;
-                has_gone = !gone.is_empty();
-                needed.extend(whole.filter(|_| has_gone).map(|_| 0));
-                retries.extend((has_gone && whole.is_none()).then_some(gone));
-            }
+            let whole_entry =
+                whole.filter(|_| !present.is_empty()).map(|entry| vec![entry.clone()]);
+            let gone = self.settle_present(whole_entry.unwrap_or(present), is_mixed).await?;
+            let has_gone = !gone.is_empty();
+            needed.extend(whole.filter(|_| has_gone).map(|_| 0));
+            retries.extend((has_gone && whole.is_none()).then_some(gone));
             if self.restored.done() > done {
                 progressed_at = now();
             }
@@ -465,7 +484,12 @@ mod tests {
             (&[5, 6, 7], too_long(), &[], None),
             (&[8], too_long(), &[], None),
         ] {
-            let left = Uncounted { present: entries(present), failure: failure.map(str::to_owned) };
+            let is_mixed = present.len() == 2;
+            let left = Uncounted {
+                present: entries(present),
+                is_mixed,
+                failure: failure.map(str::to_owned),
+            };
             assert_eq!(count(&mut restored, entries(sent), answer, &mut retries), left);
         }
         assert_eq!(retries, [&[1, 3][..], &[1, 3], &[4], &[5], &[6, 7]].map(entries));

@@ -13,7 +13,8 @@ use raftcache_core::types::{CollectionType, Database};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::journal::{
-    UNRECORDED_FIELD, digest_of, field_of, journal_key, queue_value, read_fields,
+    UNKNOWN_VALUE, UNRECORDED_FIELD, digest_of, field_of, finished, is_recently_finished,
+    journal_key, queue_value, read_fields,
 };
 use crate::backup::key_filter::JOURNAL_KEY;
 use crate::existing_keys::saved_value::SavedValue;
@@ -75,7 +76,6 @@ pub(super) enum KeyOutcome {
     /// The caller writes it.
     Absent,
     Written,
-    RestoredEarlier,
     Listed(Box<KeyDifference>),
 }
 
@@ -113,18 +113,21 @@ impl<'a> KeyMerge<'a> {
         Ok(saved.map(|saved| KeyMerge { entry, saved, outcome, recorded: String::new(), next: 0 }))
     }
 
-    fn leave(&mut self, why: &str) {
+    fn list(&mut self, action: KeyAction, why: String) {
         let live = match &*self.outcome {
             KeyOutcome::Listed(key) => key.cluster.clone(),
             KeyOutcome::Equal => self.saved.summary(),
             _ => ValueSummary::ABSENT,
         };
-        let why = match self.next {
-            next if next > 0 && next < self.saved.len() => format!("merged in part: {why}"),
-            _ => format!("not merged: {why}"),
-        };
-        let difference = KeyDifference::new(&self.entry.key, self.saved.summary(), live, why);
+        let mut difference = KeyDifference::new(&self.entry.key, self.saved.summary(), live, why);
+        difference.action = action;
         *self.outcome = KeyOutcome::Listed(Box::new(difference));
+    }
+
+    fn leave(&mut self, why: &str) {
+        let is_partial = self.next > 0 && self.next < self.saved.len();
+        let result = if is_partial { "merged in part" } else { "not merged" };
+        self.list(KeyAction::Left, format!("{result}: {why}"));
     }
 
     fn finish(&mut self, is_dry_run: bool) {
@@ -166,10 +169,10 @@ impl Merger<'_> {
                     return Ok(());
                 }
             };
-        let (has_gaps, mut begun) = (records.pop().flatten().is_some(), Vec::new());
+        let (gap, mut begun) = (records.pop().flatten(), Vec::new());
         for (mut merge, recorded) in merges.into_iter().zip(records) {
             merge.recorded = recorded.unwrap_or_default();
-            match Refused::split(self.begin(&mut merge, has_gaps).await)? {
+            match Refused::split(self.begin(&mut merge, gap.as_deref()).await)? {
                 Ok(true) if self.is_dry_run => merge.finish(true),
                 Ok(true) => begun.push(merge),
                 Ok(false) => {}
@@ -183,14 +186,15 @@ impl Merger<'_> {
     }
 
     /// Returns whether the key has pages or a record to add. Fails with `Refused` if a merge has no single meaning.
-    async fn begin(&self, merge: &mut KeyMerge<'_>, has_gaps: bool) -> anyhow::Result<bool> {
+    /// `gap` is the value of `UNRECORDED_FIELD`.
+    async fn begin(&self, merge: &mut KeyMerge<'_>, gap: Option<&str>) -> anyhow::Result<bool> {
         let of = merge.saved.collection_type();
         if matches!(*merge.outcome, KeyOutcome::Equal) {
             merge.next = merge.saved.len();
             return Ok(merge.recorded.is_empty());
         }
-        if merge.recorded == digest_of(&merge.saved) {
-            *merge.outcome = KeyOutcome::RestoredEarlier;
+        if is_recently_finished(&merge.recorded, &merge.saved) {
+            merge.list(KeyAction::RestoredEarlier, String::new());
             return Ok(false);
         }
         if let Some(next) = merge.recorded.strip_prefix(&self.unfinished(&merge.saved))
@@ -199,10 +203,22 @@ impl Merger<'_> {
             merge.next = next.min(merge.saved.len());
             return Ok(true);
         }
-        ensure!(
-            merge.recorded.is_empty() && !(has_gaps && of != Some(CollectionType::Hash)),
-            Refused(format!("an earlier restore may have added its elements ({JOURNAL_KEY})"))
-        );
+        let is_unwritten = merge.recorded == gap.unwrap_or_default()
+            || (merge.recorded.is_empty() && of == Some(CollectionType::Hash));
+        if !is_unwritten {
+            let lacks_elements = of == Some(CollectionType::List)
+                || self
+                    .comparer
+                    .compare_elements(&merge.entry.key, &merge.saved, false)
+                    .await?
+                    .is_some();
+            let why = format!(
+                "it may have had its old elements since an earlier restore; delete {JOURNAL_KEY} to merge it anyway"
+            );
+            ensure!(!lacks_elements, Refused(why));
+            merge.list(KeyAction::RestoredEarlier, String::new());
+            return Ok(false);
+        }
         let KeyOutcome::Listed(key) = &*merge.outcome else { return Ok(true) };
         let conflict = match of {
             _ if key.cluster.kind != key.saved.kind => return Ok(false),
@@ -263,7 +279,8 @@ impl Merger<'_> {
         };
         let recorded = match next < merge.saved.len() {
             true => format!("{}{next}", self.unfinished(&merge.saved)),
-            false => digest_of(&merge.saved),
+            false if matches!(*merge.outcome, KeyOutcome::Equal) => UNKNOWN_VALUE.to_owned(),
+            false => finished(&merge.saved),
         };
         let expire_at_ms = merge.entry.expire_at_ms.unwrap_or(0).min(i64::MAX.cast_unsigned());
         args.extend(command![

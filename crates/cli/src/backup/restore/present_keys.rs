@@ -52,10 +52,12 @@ impl PresentKeys {
             }
             for (entry, outcome) in entries.iter().zip(outcomes) {
                 match outcome {
-                    KeyOutcome::Equal => restored.present += 1,
+                    KeyOutcome::Equal => {
+                        restored.present += 1;
+                        self.written_queues.note_present(entry, true);
+                    }
                     KeyOutcome::Absent => absent.push(entry.clone()),
                     KeyOutcome::Written => restored.written += 1,
-                    KeyOutcome::RestoredEarlier => restored.restored_earlier += 1,
                     KeyOutcome::Listed(key) => self.list(entry, *key, restored)?,
                 }
             }
@@ -63,14 +65,25 @@ impl PresentKeys {
         if !self.is_dry_run {
             return Ok(absent);
         }
-        for entry in absent {
+        self.list_absent(absent, KeyAction::Written, "", restored)?;
+        Ok(Vec::new())
+    }
+
+    pub fn list_absent(
+        &mut self,
+        entries: Entries,
+        action: KeyAction,
+        why: &str,
+        restored: &mut Restored,
+    ) -> anyhow::Result<()> {
+        for entry in entries {
             let saved = SavedValue::decode(&entry)?.summary();
             let mut key =
-                KeyDifference::new(&entry.key, saved, ValueSummary::ABSENT, String::new());
-            key.action = KeyAction::Written;
+                KeyDifference::new(&entry.key, saved, ValueSummary::ABSENT, why.to_owned());
+            key.action = action;
             self.list(&entry, key, restored)?;
         }
-        Ok(Vec::new())
+        Ok(())
     }
 
     fn list(
@@ -86,9 +99,10 @@ impl PresentKeys {
             KeyAction::Written => restored.written += 1,
             KeyAction::Replaced => restored.replaced += 1,
             KeyAction::Merged => restored.merged += 1,
+            KeyAction::RestoredEarlier => restored.restored_earlier += 1,
             KeyAction::Left => {
                 restored.differences.different += 1;
-                self.written_queues.remove(&entry.key);
+                self.written_queues.note_present(entry, false);
             }
         }
         self.report.add(&key)

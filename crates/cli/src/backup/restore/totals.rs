@@ -104,12 +104,13 @@ impl Restored {
         text += &differences.lines(KeyAction::Replaced);
         text += &count_lines(&[(self.merged, &format!("{were} merged"))]);
         text += &differences.lines(KeyAction::Merged);
+        let earlier = format!(
+            "were restored or merged by an earlier run, and stay as they are; delete {JOURNAL_KEY} to merge them again"
+        );
+        text += &count_lines(&[(self.restored_earlier, &earlier)]);
+        text += &differences.lines(KeyAction::RestoredEarlier);
         text += &count_lines(&[
             (self.present, "were there already and are equal"),
-            (
-                self.restored_earlier,
-                "were restored or merged by an earlier run, and stay as they are",
-            ),
             (self.uncompared, "were in a closed shard already, and stay without a comparison"),
             (*expired, "have expired since the backup"),
             (*locks, "locks are not restored: they may have other owners by now"),
