@@ -191,7 +191,7 @@ impl Merger<'_> {
         let of = merge.saved.collection_type();
         if matches!(*merge.outcome, KeyOutcome::Equal) {
             merge.next = merge.saved.len();
-            return Ok(merge.recorded.is_empty());
+            return Ok(merge.recorded.is_empty() || Some(merge.recorded.as_str()) == gap);
         }
         if is_recently_finished(&merge.recorded, &merge.saved) {
             merge.list(KeyAction::RestoredEarlier, String::new());
