@@ -113,7 +113,15 @@ impl<G: LocalGroup> Inner<G> {
     pub(crate) async fn raise_versions_of_promoted(&self, deadline: Instant) -> Result<(), Error> {
         let epoch = self.dispatcher.router.table().follow.role.version_epoch;
         // The promotion has put its epoch into the table.
-        self.raise_all(0, version_at(epoch, self.cluster_time_ms()?), deadline).await
+        let raise =
+            async { self.raise_all(0, version_at(epoch, self.cluster_time_ms()?), deadline).await };
+        // INV-5: the cluster takes writes by now, so no failure may be a rejection.
+        raise.await.map_err(|error| {
+            let detail = format!(
+                "the cluster is promoted, but its versions are not raised yet, so repeat the command: {error}"
+            );
+            Reason::Lost { detail }.into()
+        })
     }
 
     fn cluster_time_ms(&self) -> Result<u64, Error> {
