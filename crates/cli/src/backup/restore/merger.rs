@@ -213,7 +213,7 @@ impl Merger<'_> {
                     .await?
                     .is_some();
             let why = format!(
-                "it may have had its old elements since an earlier restore; delete {JOURNAL_KEY} to merge it anyway"
+                "it may have had its old elements since an earlier restore; to merge it anyway, delete {JOURNAL_KEY} and choose only this key with --match"
             );
             ensure!(!lacks_elements, Refused(why));
             merge.list(KeyAction::RestoredEarlier, String::new());

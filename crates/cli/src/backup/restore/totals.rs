@@ -105,7 +105,7 @@ impl Restored {
         text += &count_lines(&[(self.merged, &format!("{were} merged"))]);
         text += &differences.lines(KeyAction::Merged);
         let earlier = format!(
-            "were restored or merged by an earlier run, and stay as they are; delete {JOURNAL_KEY} to merge them again"
+            "were restored or merged by an earlier run, and stay as they are; to merge one again, delete {JOURNAL_KEY} and choose only that key with --match"
         );
         text += &count_lines(&[(self.restored_earlier, &earlier)]);
         text += &differences.lines(KeyAction::RestoredEarlier);
