@@ -66,6 +66,17 @@ impl CountingServer {
     }
 
     fn answer(&self, method: &str, target: &str, body: Vec<u8>) -> Option<Vec<u8>> {
+        if target == "?delete" {
+            let body = String::from_utf8(body).unwrap();
+            let keys = body.split("<Key>").skip(1).map(|rest| rest.split('<').next().unwrap());
+            let deleted = keys.map(|key| {
+                self.answer("DELETE", key, Vec::new());
+                format!("<Deleted><Key>{key}</Key></Deleted>")
+            });
+            return Some(
+                format!("<DeleteResult>{}</DeleteResult>", String::from_iter(deleted)).into(),
+            );
+        }
         let (key, mut bucket) = (target.trim_start_matches('/'), self.bucket.lock());
         bucket.requests.push((method.to_owned(), key.to_owned()));
         self.requested.notify_all();
