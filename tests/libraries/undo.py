@@ -29,7 +29,7 @@ OLD_INVOICES, NEW_INVOICES = 90, 3
 # By library: the jobs that a worker runs at once, and those that it takes from the queue.
 RUNNING, TAKEN = {"rq": 1, "celery": 2, "bullmq": 1}, {"rq": 1, "celery": 10, "bullmq": 1}
 # The guide says to leave the keys that begin so.
-OF_WORKERS = ("rq:worker:", "rq:execution", "rq:job:", "_kombu.binding_deadlines")
+OF_WORKERS = ("rq:worker:", "rq:scheduler:", "rq:execution", "rq:job:", "_kombu.binding_deadlines")
 WAITING_KEY = {"rq": "rq:queue:{}", "celery": "{}", "bullmq": "bull:{}:wait"}
 
 
