@@ -511,18 +511,15 @@ impl AsyncWrite for Connection {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::Wake;
     use std::time::Duration;
 
-    use raftcache_base::metrics::Metrics;
-    use tokio::net::TcpListener;
     use tokio::time::sleep;
 
     use super::*;
-    use crate::front_limits::ClientLimits;
-    use crate::socket::listen::Listener;
+    use crate::socket::silent_client::connect;
 
     const AFTER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(11);
     const AFTER_IDLE_TIMEOUT: Duration = Duration::from_secs(601);
@@ -557,16 +554,6 @@ pub(super) mod tests {
         fn is_woken(&self) -> bool {
             self.flag.0.load(Ordering::Relaxed)
         }
-    }
-
-    /// A connection whose client sends nothing.
-    pub(in crate::socket) async fn connect() -> (Connection, TcpStream) {
-        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
-        let (limits, cancel) = (ClientLimits::default(), CancellationToken::new());
-        let mut listener =
-            Listener::new(port.into(), "http", None, limits, &Metrics::new(), cancel);
-        (listener.next().await.0, client)
     }
 
     #[tokio::test(start_paused = true)]

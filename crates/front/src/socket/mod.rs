@@ -11,6 +11,8 @@ pub(crate) mod in_memory;
 mod limiter;
 pub mod listen;
 mod reading_meter;
+#[cfg(test)]
+mod silent_client;
 pub mod timeout;
 pub mod tracking;
 pub mod unix_socket;

@@ -143,8 +143,8 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use crate::socket::connection::tests::connect;
     use crate::socket::http2_input::frame;
+    use crate::socket::silent_client::connect;
 
     const DATA: u8 = 0;
 
