@@ -144,7 +144,7 @@ impl SenderState {
 
     /// The batches of this sender that later ones must follow, with the time since which each is known.
     fn newest_batches(&self) -> impl Iterator<Item = (BatchId, Instant)> {
-        let heard = self.run.zip(self.newest).filter(|_| self.standing == Standing::Heard);
+        let heard = self.run.zip(self.newest).filter(|_| self.standing != Standing::Left);
         let reported = self.reported.filter(|(id, _)| !self.has_passed(*id));
         heard
             .map(|(run, (number, since))| (BatchId { run, number }, since))
@@ -444,6 +444,7 @@ impl Inbox {
             let id = BatchId { run: status.run, number };
             for predecessor in predecessors {
                 self.await_predecessor((from, id), predecessor, arrived_at).await;
+                self.skip_if_given_up(predecessor);
             }
             let is_new = self.is_due(from, id);
             match &content {
@@ -475,6 +476,23 @@ impl Inbox {
             self.changed.notify_waiters();
         }
         Some(counts)
+    }
+
+    /// Counts a predecessor as a gap if nobody waits for it. A node that is given up here may still reach others.
+    fn skip_if_given_up(&self, (node, id): Predecessor) {
+        self.with_sender(node, |sender| {
+            let is_known_run = sender.run == Some(id.run);
+            let is_missed = match is_known_run {
+                true => sender.delivered < id.number,
+                false => sender.former_run != Some(id.run),
+            };
+            if is_missed && matches!(sender.standing, Standing::GivenUp(_)) {
+                self.close(node, Some(now()), "a node's messages do not arrive");
+                if is_known_run {
+                    sender.delivered = id.number;
+                }
+            }
+        });
     }
 
     /// Whether a batch is still to be delivered. If its sender was given up while it waited, it is a gap.

@@ -339,6 +339,20 @@ async fn no_message_passes_one_that_never_arrives_and_no_publisher_waits_for_tha
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_subscriber_is_closed_when_a_node_that_was_given_up_publishes_to_others() {
+    let (mesh, _) = Mesh::start().await;
+    mesh.cut(1, 3);
+    mesh.take_over(3, 1).await;
+    sleep(2 * INTERVAL).await;
+    let listener = mesh.listen("c");
+    mesh.at(2).publish(&[message(2)]).await;
+    assert_eq!(listener.take(), Some(vec![2]));
+    mesh.at(1).publish(&[message(3)]).await;
+    mesh.at(2).publish(&[message(4)]).await;
+    assert!(listener.is_closed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_commit_without_a_known_outcome_is_a_gap() {
     let (mesh, listener) = Mesh::start().await;
     mesh.begin_commit(1).await.abort();
