@@ -56,7 +56,7 @@ async fn ask(link: &OutboxLink, peer: NodeId, deadline: Instant) {
 /// next of such a publisher. Each of these batches has reached a majority, so any majority knows of it.
 pub(super) async fn catch_up(link: &OutboxLink) {
     let (inbox, began) = (&link.inbox, now());
-    if inbox.is_unused() && link.is_numbered() {
+    if inbox.is_unwatched() && link.is_numbered() {
         inbox.watch(&link.peers());
     }
     let Some(fresh) = began.checked_sub(LEASE) else { return };

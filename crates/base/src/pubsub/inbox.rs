@@ -43,8 +43,8 @@ pub(super) struct Inbox {
     overtaken_at: Mutex<Option<Instant>>,
     /// Cancelled at the node's first subscriber or message.
     used: CancellationToken,
-    /// The heartbeats wait for `used`.
-    is_unused: AtomicBool,
+    /// The heartbeats have not begun. They wait for `used`, and for a routing table.
+    is_unwatched: AtomicBool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -171,7 +171,7 @@ fn ago(ms: u64) -> Option<Instant> {
 
 impl Inbox {
     pub(super) fn new(node: NodeId, run: u64, subscriptions: Arc<SubscriptionTable>) -> Arc<Self> {
-        let (senders, changed, overtaken_at, used, is_unused) = Default::default();
+        let (senders, changed, overtaken_at, used, is_unwatched) = Default::default();
         Arc::new(Inbox {
             node,
             run,
@@ -180,7 +180,7 @@ impl Inbox {
             changed,
             overtaken_at,
             used,
-            is_unused,
+            is_unwatched,
         })
     }
 
@@ -189,18 +189,18 @@ impl Inbox {
     }
 
     pub(super) async fn wait_until_used(&self) {
-        self.is_unused.store(true, Ordering::Relaxed);
+        self.is_unwatched.store(true, Ordering::Relaxed);
         self.used.cancelled().await;
-        self.is_unused.store(false, Ordering::Relaxed);
     }
 
-    pub(super) fn is_unused(&self) -> bool {
-        self.is_unused.load(Ordering::Relaxed)
+    pub(super) fn is_unwatched(&self) -> bool {
+        self.is_unwatched.load(Ordering::Relaxed)
     }
 
     /// From now on, these peers get heartbeats, and count for a majority.
     pub(super) fn watch(&self, peers: &[NodeId]) {
         self.mark_used();
+        self.is_unwatched.store(false, Ordering::Relaxed);
         peers.iter().for_each(|peer| self.with_sender(*peer, |sender| sender.is_watched = true));
     }
 

@@ -88,10 +88,16 @@ impl Mesh {
         (mesh, listener)
     }
 
-    fn launch(self: &Arc<Self>, node: u64) {
+    fn table() -> Arc<RoutingTable> {
         let nodes = [1, 2, 3].map(|id| (NodeId(id), NodeInfo::default())).into();
-        let table = RoutingTable { nodes, level: Level::MAX, ..RoutingTable::default() };
-        let (_, table) = watch::channel(Arc::new(table));
+        Arc::new(RoutingTable { nodes, level: Level::MAX, ..RoutingTable::default() })
+    }
+
+    fn launch(self: &Arc<Self>, node: u64) {
+        self.launch_with(node, watch::channel(Mesh::table()).1);
+    }
+
+    fn launch_with(self: &Arc<Self>, node: u64, table: watch::Receiver<Arc<RoutingTable>>) {
         let link: SharedTransport = Arc::new(MeshLink(Arc::clone(self), node));
         let seed = self.runs.fetch_add(1, Ordering::Relaxed) as u128;
         let broker = Broker::new(NodeId(node), &link, &table, seed, BYTES_MAX, &Metrics::new());
@@ -203,6 +209,25 @@ async fn the_first_publisher_of_a_node_waits_for_a_majority_too() {
         mesh.heal().await;
     };
     futures_util::future::join(application, network).await;
+    assert_eq!(listener.take(), Some(vec![1, 2]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_just_got_its_routing_table_asks_before_it_publishes() {
+    let (mesh, _) = Mesh::start().await;
+    mesh.at(3).shutdown().await;
+    mesh.cuts.lock().extend([(1, 3), (2, 3)]);
+    let (routing, table) = watch::channel(Arc::default());
+    mesh.launch_with(3, table);
+    let listener = mesh.listen("c");
+    sleep(Duration::from_millis(10)).await;
+    routing.send_if_modified(|known| {
+        *known = Mesh::table();
+        true
+    });
+    mesh.at(1).publish(&[message(1)]).await;
+    mesh.at(3).publish(&[message(2)]).await;
+    mesh.heal().await;
     assert_eq!(listener.take(), Some(vec![1, 2]));
 }
 
