@@ -189,7 +189,8 @@ async fn what_the_cluster_replaced_is_set_aside_and_listed() {
     assert!(crate::orders::ask(&cluster, 0, &["shard", "recover", "--empty"]).status.success());
     // What was written since stays; the rest comes back from the survivor.
     client(&cluster.members[0].grpc).set(set("kept:0", "new".to_owned())).await.unwrap();
-    recover(&cluster, 0, "3");
+    let (done, said) = recovery(&cluster, 0, &["--from", "3"]);
+    assert!(!done && said.contains("1 keys DIFFER") && said.contains("\"kept:0\""), "{said}");
     recover(&cluster, 1, "3");
     // Nothing of them is served or deleted by another start.
     cluster.stop(2).await;

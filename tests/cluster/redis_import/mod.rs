@@ -239,6 +239,8 @@ async fn groups_field_ttls_and_functions_arrive_from_a_source_without_dump() {
     assert!(matches!(ttls, (-1, 8_000..=9_900)), "{ttls:?}");
     ask::<()>(&mut ours, "SELECT 3");
     assert_eq!(ask::<u64>(&mut ours, "XGROUP CREATECONSUMER other g c"), 1);
+    // Or the next import would find that the stream differs.
+    ask::<()>(&mut ours, "XGROUP DELCONSUMER other g c");
 
     ask::<()>(&mut theirs, "ACL SETUSER default -function");
     let (code, said) = import(&cluster, &source.url, &[]);
