@@ -519,7 +519,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::socket::silent_client::connect;
+    use crate::socket::tests::connect;
 
     const AFTER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(11);
     const AFTER_IDLE_TIMEOUT: Duration = Duration::from_secs(601);

@@ -11,8 +11,6 @@ pub(crate) mod in_memory;
 mod limiter;
 pub mod listen;
 mod reading_meter;
-#[cfg(test)]
-mod silent_client;
 pub mod timeout;
 pub mod tracking;
 pub mod unix_socket;
@@ -20,3 +18,6 @@ mod unread_pops;
 pub(crate) mod unsent_pops;
 mod whole_replies;
 mod wrong_transport;
+
+#[cfg(test)]
+mod tests;

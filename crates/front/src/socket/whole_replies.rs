@@ -144,7 +144,7 @@ mod tests {
 
     use super::*;
     use crate::socket::http2_input::frame;
-    use crate::socket::silent_client::connect;
+    use crate::socket::tests::connect;
 
     const DATA: u8 = 0;
 

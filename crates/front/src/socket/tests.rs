@@ -1,4 +1,4 @@
-//! A connection for tests.
+//! What the tests of this folder share.
 
 use raftcache_base::metrics::Metrics;
 use tokio::net::{TcpListener, TcpStream};
