@@ -246,12 +246,12 @@ def locks_stay_text_and_a_break_spares_the_next_holder(ui):
     ui.shows("No lock is held")
 
 
-
 def a_scan_is_a_sample_until_it_is_complete(ui):
     for prefix, thousands, value in [("session:eu", 14, "s"), ("session:us", 7, "s"), ("page", 2, "p" * 200), ("user", 1, "u")]:
         for thousand in range(thousands):
             ui.call("MSET", *(arg for n in range(1000) for arg in (f"{prefix}:{thousand}{n:03}", value)), database=3)
     ui.call("RPUSH", "queue:mail", *["m" * 100] * 1000, database=3, integer=1000)
+    ui.open("Browse")
     ui.scan("*", 3)
     expect(ui.button("Scan the rest")).to_be_visible()
     ui.shows("The rest may hold larger keys")
