@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use raftcache_base::runtime::task::spawn;
-use raftcache_client::pb::BackupBeginRequest;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
+use raftcache_client::pb::cache_service_client::CacheServiceClient;
+use raftcache_client::pb::{self, BackupBeginRequest};
+use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::types::SLOTS;
 use raftcache_service::follow::FeederState;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
@@ -118,6 +120,39 @@ async fn a_producer_that_keeps_running_costs_no_queue_its_old_jobs() {
     }
     let job: (String, String) = redis::from_redis_value(worker.await.unwrap().unwrap()).unwrap();
     assert_eq!(job.1, "old");
+}
+
+/// Increments `n` under an idempotency key, or else in a windowed session. A failure gives its reason.
+async fn increment(cluster: &ProcessCluster, is_keyed: bool, number: u64) -> Result<i64, String> {
+    let client = CacheServiceClient::connect(format!("http://{}", cluster.members[1].grpc)).await;
+    let id =
+        pb::RequestId { session: vec![7; 16].into(), sequence: number, sent: None, windowed: true };
+    let mut request = tonic::Request::new(pb::IncrementRequest {
+        key_form: Some(pb::increment_request::KeyForm::KeyBytes("n".into())),
+        delta: 1,
+        request_id: (!is_keyed).then_some(id),
+    });
+    if is_keyed {
+        request.metadata_mut().insert("idempotency-key", number.into());
+    }
+    let answer = client.unwrap().increment(request).await;
+    answer.map(|it| it.into_inner().value).map_err(|status| detail_of(&status).unwrap().reason)
+}
+
+/// INV-6.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_from_before_the_loss_is_not_applied_again_after_the_recovery() {
+    let _turn = half_a_turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    assert_eq!(increment(&cluster, true, 1).await, Ok(1));
+    assert_eq!(increment(&cluster, false, 1).await, Ok(2));
+    lose_two_disks(&mut cluster).await;
+    raftcache(&cluster, 1, &["shard", "recover"]);
+    retried(&cluster, 1, "GET n".to_owned()).await.await.unwrap();
+    let retries = [increment(&cluster, true, 1).await, increment(&cluster, false, 1).await];
+    assert_eq!(retries, [Err("session_expired".to_owned()), Err("session_expired".to_owned())]);
+    assert_eq!(increment(&cluster, true, 2).await, Ok(3));
+    assert_eq!(increment(&cluster, false, 2).await, Ok(4));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

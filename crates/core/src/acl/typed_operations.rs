@@ -85,6 +85,7 @@ impl Rights {
             | Command::Acknowledge(_)
             | Command::PutBack(_)
             | Command::ConfirmPops(_)
+            | Command::InheritIds(_)
             | Command::PutValue(_)
             | Command::TransferValue(_)
             | Command::SwapDatabases(_)

@@ -423,9 +423,8 @@ impl Machine {
             let (needed, level) = (write.command.level(), self.level);
             return Reply::Refused(Refusal::LevelTooLow { needed, level });
         }
-        // The steps of migrations and batches are idempotent, so their replies are not remembered. The sessions that
-        // they use get later versions.
-        let is_step = matches!(write.command, Command::Migrate(_) | Command::CrossShard(_));
+        // Steps are idempotent, so their replies are not remembered. The sessions that they use get later versions.
+        let is_step = write.command.kind().is_step();
         let may_refuse = self.prepared().is_some()
             || (self.charges_staged() && !self.plainly_fits(&write.command));
         let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {

@@ -2,6 +2,7 @@
 //!
 //! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
 //! loss are kept, and listed so that the caller can compare them. A closed shard opens when all its keys are back.
+//! The request ids come before the keys, so that no retry finds a key without the id that wrote it (INV-6).
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -23,7 +24,7 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::limits::LOCKS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Error, Generation, Lock, Reason, ReplicaId, Reply, ShardId, SlotSet,
+    Command, Error, Generation, Lock, Reason, ReplicaId, Reply, ShardAnswer, ShardId, SlotSet,
 };
 use raftcache_storage::tier;
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,6 +41,8 @@ const PORTION_TIME: Duration = Duration::from_secs(2);
 const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 * 1024 };
 /// A request ends after so many batches with present keys, which bounds its answer.
 const PRESENT_BATCHES_MAX: usize = 32;
+/// Commands with request ids that are in flight together.
+const ID_COMMANDS_MAX: usize = 8;
 
 /// The request of `Admin::recover_shard`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -206,6 +209,34 @@ impl<G: LocalGroup> Inner<G> {
         Ok(refused)
     }
 
+    /// Gives the survivor's request ids to the shards that have its slots now.
+    async fn inherit_ids(
+        &self,
+        survivor: &Machine,
+        lost: &SlotSet,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let table = self.dispatcher.router.table();
+        if !table.level.has_caller_ids() {
+            return Ok(());
+        }
+        for shard in BTreeSet::from_iter(lost.iter().filter_map(|slot| table.owner(slot))) {
+            let slots: SlotSet =
+                lost.iter().filter(|slot| table.owner(*slot) == Some(shard)).collect();
+            let mut commands = survivor.ids_to_inherit(&slots).peekable();
+            while commands.peek().is_some() {
+                let send = |command| self.dispatcher.run_internal(shard, command, deadline);
+                let sent = Vec::from_iter(commands.by_ref().take(ID_COMMANDS_MAX).map(send));
+                for reply in join_all(sent).await {
+                    if reply? != Reply::Done {
+                        return Err(ShardAnswer::mismatch());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Opens the generation that has got all keys, if it is closed. Fails if the shard has lost them again.
     async fn end_recovery(
         &self,
@@ -251,6 +282,9 @@ impl<G: LocalGroup> Inner<G> {
             true => self.check_capacity_for(state, &lost, deadline).await?,
             false => self.usage().await,
         };
+        if next == 0 {
+            Box::pin(self.inherit_ids(&state.machine, &lost, deadline)).await?;
+        }
         // The last portion needs time to wait for a shard that refuses writes for a while.
         let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
         let (machine, taken_ms) = (&state.machine, survivor.set_aside_unix_ms);

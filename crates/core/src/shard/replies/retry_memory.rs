@@ -426,6 +426,28 @@ impl RetryMemory {
         self.caller_ids.merge(sections, IdTime::at_age(their_age_ms), self.now());
     }
 
+    /// For each session, the first sequence above all that it has used here. The least recently used come first.
+    pub fn session_ends(&self) -> Vec<(Origin, RequestId)> {
+        let mut ends = Vec::new();
+        for origin in [Origin::Node, Origin::Caller] {
+            // A hash stands for the id of an own session.
+            for (session, known) in self.of(origin).iter().filter(|(id, _)| !is_own_session(*id)) {
+                let last = known.replies().last().map(|last| last.sequence.saturating_add(1));
+                let sequence = last.unwrap_or(known.forgotten_below);
+                ends.extend((sequence > 0).then_some((origin, RequestId { session, sequence })));
+            }
+        }
+        ends.reverse();
+        ends
+    }
+
+    /// Refuses the lower sequences of a session as forgotten. No write has `version`.
+    pub fn forget_below(&mut self, origin: Origin, end: RequestId, version: u64) {
+        let (mut part, age_ms) = (Session::default(), self.age_ms);
+        part.forgotten_below = end.sequence;
+        self.of_mut(origin).merge(end.session, &part, (age_ms, age_ms), || version);
+    }
+
     /// Adds a section of a snapshot.
     pub fn import_caller_ids(&mut self, section: &IdSection) {
         self.caller_ids.import(section, self.now());

@@ -42,6 +42,7 @@ pub use internal::batch_record::{
 pub use internal::confirm_pops::ConfirmPops;
 pub use internal::feed_lease::{FeedMode, RecordFeed};
 pub use internal::following::{FollowedSource, Replicate, ShardRole};
+pub use internal::inherit_ids::InheritIds;
 pub use internal::last_change::LastChange;
 pub use internal::list_locks::{HeldLock, ListLocks};
 pub use internal::mark_used::MarkUsed;
@@ -301,6 +302,8 @@ commands! {
         TransferValue(Box<TransferValue>) = 70, Outcome;
         /// Keep delivered pops from being put back.
         ConfirmPops(ConfirmPops) = 80, Outcome;
+        /// Take over request ids of an earlier generation.
+        InheritIds(Box<InheritIds>) = 81, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -401,6 +404,7 @@ impl Command {
             | Command::Renew(Renew { key, .. })
             | Command::Unlock(Unlock { key, .. }) => key_level(key),
             Command::ConfirmPops(_) => Level::POP_CONFIRMATIONS,
+            Command::InheritIds(_) => Level::CALLER_IDS,
             Command::TransferValue(_) => Level::VALUE_TRANSFERS,
             Command::PutValue(put) if put.value.base().is_some() => Level::VALUE_TRANSFERS,
             Command::PutBack(_)
@@ -433,6 +437,7 @@ impl Command {
             | Command::KillScript
             | Command::Acknowledge(_)
             | Command::ConfirmPops(_)
+            | Command::InheritIds(_)
             | Command::RecordFeed(_)
             | Command::SetEviction(_)
             | Command::SetRole(_)

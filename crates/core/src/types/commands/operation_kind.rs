@@ -71,6 +71,7 @@ kinds! {
     MarkUsed = "mark_used",
     ListLocks = "list_locks",
     ConfirmPops = "confirm_pops",
+    InheritIds = "inherit_ids",
 }
 
 impl OperationKind {
@@ -84,12 +85,18 @@ impl OperationKind {
         matches!(self, Tick | SetLimit | SetEviction | SetLevel | SetRole | Migrate | Size)
     }
 
+    /// Whether it is a step of a migration, a batch or a recovery.
+    #[inline]
+    pub fn is_step(self) -> bool {
+        matches!(self, Self::Migrate | Self::CrossShard | Self::InheritIds)
+    }
+
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, ConfirmPops, CrossShard, LastChange, ListLocks, MarkUsed, Migrate,
-            PutBack, PutValue, RaiseVersions, RecordFeed, Replicate, ScriptResult, SetEviction,
-            SetLevel, SetLimit, SetRole, SwapDatabases, Tick, TransferValue,
+            Acknowledge, ConfirmPops, CrossShard, InheritIds, LastChange, ListLocks, MarkUsed,
+            Migrate, PutBack, PutValue, RaiseVersions, RecordFeed, Replicate, ScriptResult,
+            SetEviction, SetLevel, SetLimit, SetRole, SwapDatabases, Tick, TransferValue,
         };
         !matches!(
             self,
@@ -102,6 +109,7 @@ impl OperationKind {
                 | Acknowledge
                 | PutBack
                 | ConfirmPops
+                | InheritIds
                 | LastChange
                 | ListLocks
                 | MarkUsed

@@ -72,6 +72,7 @@ impl Machine {
             Command::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
             Command::PutBack(put_back) => self.put_back(put_back),
             Command::ConfirmPops(confirm) => self.confirm_pops(confirm),
+            Command::InheritIds(ids) => self.inherit_ids(ids),
             Command::PutValue(put) => self.put_value(put, version),
             Command::TransferValue(step) => self.transfer_value(step),
             Command::RecordFeed(record) => self.record_feed(*record),
@@ -131,6 +132,7 @@ impl Machine {
             | Command::Acknowledge(_)
             | Command::PutBack(_)
             | Command::ConfirmPops(_)
+            | Command::InheritIds(_)
             | Command::RecordFeed(_)
             | Command::SetRole(_)
             | Command::Replicate(_)

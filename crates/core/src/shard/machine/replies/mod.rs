@@ -6,8 +6,10 @@
 //! A pop may also wait for the confirmation of its delivery (`unconfirmed.rs`).
 //!
 //! Replies migrate with their slots. `retry_horizon.rs` tells the leader how far back those of a slot reach.
+//! A recovery brings back only the request ids (`inherited.rs`).
 
 pub(super) mod anchored;
+mod inherited;
 mod large;
 mod pops;
 mod retry_horizon;

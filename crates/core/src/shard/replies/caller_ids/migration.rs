@@ -126,6 +126,29 @@ impl CallerIds {
         outgoing.records.into()
     }
 
+    /// For a recovery: the horizon, and the hashes that hold for these slots. Each item has the size of a record.
+    pub fn encode_hashes<'a>(
+        &'a self,
+        slots: &'a SlotSet,
+    ) -> impl Iterator<Item = Bytes> + Send + 'a {
+        let of_bucket = move |bucket: usize| {
+            let holds = |one: &SlotHash| one.slot().is_none_or(|slot| slots.contains(slot));
+            let hashes = Vec::from_iter(self.hashes.bucket(bucket).iter().copied().filter(holds));
+            IdSection::of_hashes(bucket, &Arc::new(hashes))
+        };
+        let mut sections =
+            (0..BUCKETS).flat_map(of_bucket).chain([IdSection::Horizon(self.horizon)]).fuse();
+        std::iter::from_fn(move || {
+            let mut body = BytesMut::new();
+            while body.len() < RECORD_BYTES
+                && let Some(section) = sections.next()
+            {
+                section.put(&mut body);
+            }
+            (!body.is_empty()).then(|| body.freeze())
+        })
+    }
+
     /// Drops the hashes of slots that have left, so that the new owner answers their retries. The replies expire.
     pub fn remove_slots(&mut self, gone: &SlotSet, kept: &SlotSet) {
         let has_left = |one: SlotHash| {

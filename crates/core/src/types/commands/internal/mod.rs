@@ -7,6 +7,7 @@
 //!   `value_transfer.rs` sends a large value ahead of its commit.
 //! - **Idle times.** A follower reports its reads with `mark_used.rs`.
 //! - **Migrations.** `migration.rs` has the steps that the source and the target log.
+//! - **Recoveries.** A shard takes over the request ids of its survivor with `inherit_ids.rs`.
 //! - **The change feed.** `feed_lease.rs` makes a group record its changes. A follower cluster logs the changes of its
 //!   source with `following.rs`.
 
@@ -15,6 +16,7 @@ pub(super) mod batch_record;
 pub(super) mod confirm_pops;
 pub(super) mod feed_lease;
 pub(super) mod following;
+pub(super) mod inherit_ids;
 pub(super) mod last_change;
 pub(super) mod list_locks;
 pub(super) mod mark_used;

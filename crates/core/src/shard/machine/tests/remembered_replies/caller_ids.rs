@@ -62,6 +62,59 @@ fn more_keys_than_sessions_are_applied_once() {
     assert!(send_all(&mut restored(machine), writes()) == first);
 }
 
+/// A new shard that has inherited the survivor's ids of these slots twice, and has passed through a snapshot.
+fn heir_of(survivor: &Machine, slots: &SlotSet) -> Machine {
+    let mut heir = shard();
+    let commands = survivor.ids_to_inherit(slots).chain(survivor.ids_to_inherit(slots));
+    for (sequence, command) in (1..).zip(commands) {
+        let request_id = Some(RequestId { session: 99, sequence }.into());
+        assert_eq!(send(&mut heir, Write { request_id, command }), Reply::Done);
+    }
+    restored(&mut heir)
+}
+
+#[test]
+fn a_recovered_shard_refuses_the_keys_of_its_survivor_and_takes_new_ones() {
+    let (survivor, count) = (&mut shard(), 20_000);
+    let stating = |ms, mut write: Write| {
+        write.request_id.as_mut().unwrap().age_ms_max = Sent::Before { ms }.age_ms_max();
+        write
+    };
+    send(survivor, keyed(count, 1, "incr n"));
+    wait(survivor, 2 * SESSION_IDLE_MS_MAX);
+    let writes = || (0..count).map(|key| keyed(key, 1, "incr n"));
+    send_all(survivor, writes());
+    send(survivor, keyed(count + 1, 1, "incr elsewhere"));
+    let slots = SlotSet::from_iter([slot_of(b"n")]);
+    assert!(survivor.ids_to_inherit(&slots).count() > 1, "the hashes take several commands");
+
+    let heir = &mut heir_of(survivor, &slots);
+    assert_eq!(heir.retries.caller_ids.count() as u64, count);
+    assert!(counts_to(&[send(heir, keyed(count + 2, 1, "incr n"))], 1));
+    assert!(counts_to(&[send(heir, stating(1_000, keyed(count + 3, 1, "incr n")))], 2));
+    let expired = stating(2 * SESSION_IDLE_MS_MAX, keyed(count, 1, "incr n"));
+    assert_eq!(send(heir, expired), FORGOTTEN);
+    wait(heir, SESSION_IDLE_MS_MAX - 1_000);
+    assert!(send_all(heir, writes()).iter().all(|reply| *reply == FORGOTTEN));
+}
+
+#[test]
+fn a_recovered_shard_continues_the_sessions_of_its_survivor() {
+    for origin in [Origin::Node, Origin::Caller] {
+        let windowed = |sequence| {
+            let mut write = under(sequence, 0, "incr n");
+            write.request_id.as_mut().unwrap().origin = origin;
+            write
+        };
+        let survivor = &mut shard();
+        send_all(survivor, (1..=200).map(windowed));
+        let heir = &mut heir_of(survivor, &SlotSet::all());
+        let replies = send_all(heir, (1..=201).map(windowed));
+        assert!(replies[..200].iter().all(|reply| *reply == FORGOTTEN), "{origin:?}");
+        assert!(counts_to(&replies, 1), "{origin:?}: {:?}", replies.last());
+    }
+}
+
 #[test]
 fn the_sequences_of_a_session_come_in_any_order() {
     let machine = &mut shard();
