@@ -1,5 +1,7 @@
 //! `LOCK.ACQUIRE`, `LOCK.RENEW` and `LOCK.RELEASE`. `tests/grpc/locks.py` has the waiters of several nodes and protocols.
 
+use raftcache_client::{CallReply, Options};
+
 use crate::resp::client::{Client, Reply, bulk, command, error, ok};
 use crate::resp::nodes::Nodes;
 
@@ -129,5 +131,69 @@ async fn only_a_plain_command_waits_and_client_unblock_ends_that() {
     client.send(&command(&words)).await;
     while admin.ask(&format!("CLIENT UNBLOCK {id} ERROR")).await != Reply::Integer(1) {}
     assert_eq!(client.reply().await, error("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
+    nodes.stop().await;
+}
+
+/// Sends `line` alone, in pipelines, in a transaction and in a script. It must fail alone, and leave its keys as they are.
+async fn fails_whole(client: &mut Client, line: &str, keys: &[String]) {
+    const CALL: &str = "return redis.pcall(unpack(ARGV))";
+    let words = Vec::from_iter(line.split(' '));
+    let plain = command(&words);
+    let scripted = command(&[&["EVAL", CALL, "1", &keys[0]][..], &words[..]].concat());
+    let other = format!("{}other", keys[0]);
+    let mset = command(&["MSET", &other, "1", &other, "2"]);
+    let script = command(&["EVAL", "return redis.call('set', KEYS[1], 1)", "1", &other]);
+    let is_refused = |reply: &Reply| reply.text().starts_with("WRONGTYPE");
+    for request in [&plain, &scripted] {
+        client.send(request).await;
+        let reply = client.reply().await;
+        assert!(is_refused(&reply), "{line}: {reply:?}");
+    }
+    for (neighbor, is_atomic) in [(&mset, false), (&script, false), (&mset, true), (&script, true)]
+    {
+        let three = [&neighbor[..], &plain[..], &neighbor[..]].concat();
+        let replies = if is_atomic {
+            client.send(&[command(&["MULTI"]), three, command(&["EXEC"])].concat()).await;
+            for _ in 0..4 {
+                assert!(matches!(client.reply().await, Reply::Simple(_)), "{line}");
+            }
+            client.reply().await.items().to_vec()
+        } else {
+            client.send(&three).await;
+            vec![client.reply().await, client.reply().await, client.reply().await]
+        };
+        let fails_alone = replies[0] == ok() && is_refused(&replies[1]) && replies[2] == ok();
+        assert!(fails_alone, "{line}: {replies:?}");
+    }
+    let stored = client.ask(&format!("MGET {}", keys.join(" "))).await;
+    assert_eq!(stored.items(), vec![bulk("old"); keys.len()], "{line}");
+}
+
+/// INV-9.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_with_a_lock_among_its_keys_changes_nothing() {
+    let nodes = Nodes::with_cluster_ports(1, |config| {
+        (config.cluster.shards, config.cluster.shard_size_max) = (6, 64 << 20);
+    })
+    .await;
+    let options = Options::new([nodes.listen[0].grpc.to_string()]);
+    let grpc = raftcache_client::Client::connect(options).await.unwrap();
+    let (plain, cluster) = (nodes.listen[0].resp, nodes.listen[0].resp_cluster.unwrap());
+    for (address, tag) in [(plain, ""), (plain, "{s}"), (cluster, "{c}")] {
+        let mut client = Client::connect(&address.to_string()).await;
+        let keys = ["a", "b", "c"].map(|name| format!("{tag}{name}"));
+        acquire(&mut client, &format!("{tag}lock me 600000")).await;
+        for key in &keys {
+            assert_eq!(client.call(&["SET", key, "old"]).await, ok());
+        }
+        for line in ["MSET ?lock 1 ?a 1 ?b 1 ?c 1", "DEL ?a ?b ?c ?lock", "UNLINK ?a ?lock ?b"] {
+            let line = line.replace('?', tag);
+            let called = grpc.call(line.split(' ')).await.unwrap();
+            let is_refused =
+                matches!(&called, CallReply::Error(text) if text.starts_with("WRONGTYPE"));
+            assert!(is_refused, "{line}: {called:?}");
+            fails_whole(&mut client, &line, &keys).await;
+        }
+    }
     nodes.stop().await;
 }

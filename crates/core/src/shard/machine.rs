@@ -578,7 +578,7 @@ fn condition_holds(condition: &Condition, current: Option<EntryRef<'_>>) -> bool
         current.is_some_and(|e| e.value_len() == value.len() && e.value_bytes() == value)
     };
     match condition {
-        Condition::Always => true,
+        Condition::Always | Condition::WithPrevious => true,
         Condition::IfAbsent => current.is_none(),
         Condition::IfPresent => current.is_some(),
         Condition::IfVersion(version) => current.is_some_and(|e| e.version == version.0),

@@ -284,6 +284,8 @@ rules! {
     CALLER_IDS = SIX, has_caller_ids;
     /// A client can wait for a lock, and a `Lock` can have a role, such as giving way. Rules of users can name the `LOCK.` commands.
     LOCK_WAITS = SIX;
+    /// The steps of `MSET` and `DEL` are tied, so that a lock among their keys refuses them all.
+    TIED_STEPS = SIX;
 }
 
 // Gates keep a request or a frame from a build that does not know it. A gate expires when the floor reaches its level.

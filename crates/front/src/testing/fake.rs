@@ -62,7 +62,7 @@ impl Entries {
 
     fn holds(&self, key: &Bytes, condition: Condition) -> bool {
         match condition {
-            Condition::Always => true,
+            Condition::Always | Condition::WithPrevious => true,
             Condition::IfAbsent => self.current(key).is_none(),
             Condition::IfPresent => self.current(key).is_some(),
             Condition::IfVersion(version) => self.current(key) == Some(version),

@@ -15,6 +15,7 @@ use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::TransactionMode;
+use raftcache_core::types::commands::tied_steps::untie_between;
 use raftcache_core::types::limits::{FIELD_WORK, ORDINARY_ENTRY_STEPS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -299,7 +300,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     fn split_by_shard(
         &self,
         table: &RoutingTable,
-        steps: Indexed<TransactionStep>,
+        mut steps: Indexed<TransactionStep>,
         refused: &mut Indexed<StepResult>,
     ) -> Vec<(ShardId, Indexed<TransactionStep>)> {
         let owner = |(at, step): (&usize, &TransactionStep)| {
@@ -311,6 +312,7 @@ impl<G: LocalGroup> Dispatcher<G> {
             Some(table.owner(slot).unwrap_or_default())
         };
         let owners = Vec::from_iter(steps.indices.iter().zip(&steps.items).map(owner));
+        untie_between(&mut steps.items, &owners);
         steps.split(&owners)
     }
 

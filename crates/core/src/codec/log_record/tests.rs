@@ -31,6 +31,7 @@ fn any_expiry() -> impl Strategy<Value = Expiry> {
 fn any_condition() -> impl Strategy<Value = Condition> {
     prop_oneof![
         Just(Condition::Always),
+        Just(Condition::WithPrevious),
         Just(Condition::IfAbsent),
         Just(Condition::IfPresent),
         any::<u64>().prop_map(|v| Condition::IfVersion(Version(v))),
@@ -433,6 +434,7 @@ fn golden_bytes_of_conditions_on_values() {
         (Command::GetDelete(delete(Condition::IfNotValue(old()))), "06016b05036f6c64"),
         (Command::GetDelete(delete(Condition::IfDigest(1))), "06016b060100000000000000"),
         (Command::GetDelete(delete(Condition::IfNotDigest(1))), "06016b070100000000000000"),
+        (Command::Delete(delete(Condition::WithPrevious)), "02016b08"),
     ]);
 }
 

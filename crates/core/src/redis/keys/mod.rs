@@ -11,6 +11,7 @@ pub(crate) mod sort;
 pub(crate) mod swapdb;
 
 use crate::types::RespValue;
+use crate::types::commands::tied_steps::tied;
 use crate::types::limits::logical_bytes;
 use crate::types::request::{Operation, Response};
 use crate::types::{
@@ -127,7 +128,7 @@ fn del(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, R
     if let [_, arg] = args {
         return Ok(Plan::one(steps::delete(key(arg, context)?), render::took_effect));
     }
-    Ok(Plan::many(each(args, context, steps::delete)?, render::count))
+    Ok(Plan::many(tied(each(args, context, steps::delete)?), render::count))
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`.

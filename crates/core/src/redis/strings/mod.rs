@@ -13,6 +13,7 @@ use std::mem::discriminant;
 
 use crate::types::RespValue;
 use crate::types::commands::fields::value_digest;
+use crate::types::commands::tied_steps::tied;
 use crate::types::{
     Answer, Append, Command, Condition, Error, Expiry, GetRange, LimitSetting, Query, Reason,
     Reply, Set, SetRange, ShardAnswer, TransactionStep, Watch,
@@ -366,7 +367,7 @@ fn mget(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, 
 
 /// `MSET key value [key value ...]`.
 fn mset(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
-    let steps = sets(command, args, context)?;
+    let steps = tied(sets(command, args, context)?);
     Ok(Plan::many(steps, |results| {
         render::tally(results).map_or_else(|error| error, |_| RespValue::OK)
     }))

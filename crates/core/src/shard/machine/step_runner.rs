@@ -4,6 +4,7 @@
 
 use super::read::byte_range;
 use super::{Due, Machine};
+use crate::types::commands::tied_steps::leading_tied;
 use crate::types::limits::FLAT_VALUE_BYTES_MAX;
 use crate::types::{Query, Refusal, Reply, TransactionStep, UndoCause};
 
@@ -71,7 +72,51 @@ pub(super) fn run_steps(
     StepsRun { replies, stopped: None, reply_bytes }
 }
 
+/// The reply of each tied step of a command that has a lock among its keys.
+pub(super) const BESIDE_LOCK: Reply = Reply::Refused(Refusal::WrongKind);
+
+/// Finds the tied steps that must not run, while a transaction runs step by step.
+#[derive(Default)]
+pub(super) struct LockCheck {
+    /// The steps of a refused command that are still to come.
+    refused: usize,
+}
+
+impl LockCheck {
+    /// Whether the first of the remaining steps gets `BESIDE_LOCK`. `has_lock` sees each command before its first step.
+    #[inline]
+    pub(super) fn refuses(
+        &mut self,
+        remaining: &[TransactionStep],
+        has_lock: impl FnOnce(&[TransactionStep]) -> Result<bool, Refusal>,
+    ) -> Result<bool, Refusal> {
+        if let Some(command) = leading_tied(remaining)
+            && has_lock(command)?
+        {
+            self.refused = command.len();
+        }
+        let refuses = self.refused > 0;
+        self.refused -= usize::from(refuses);
+        Ok(refuses)
+    }
+}
+
 impl Machine {
+    /// Expired locks count until they are reaped.
+    #[inline]
+    pub(super) fn has_locks(&self) -> bool {
+        self.keyspace.locks().0 > 0
+    }
+
+    pub(super) fn is_lock(&self, key: &[u8]) -> bool {
+        self.has_locks() && self.live_entry(key).is_some_and(|entry| entry.is_lock())
+    }
+
+    /// Whether a key of these steps is a lock.
+    pub(super) fn has_lock(&self, steps: &[TransactionStep]) -> bool {
+        steps.iter().filter_map(TransactionStep::key).any(|key| self.is_lock(key))
+    }
+
     /// Upper bound of the bytes of a string that a step returns.
     fn returned_bytes(&self, step: &TransactionStep) -> usize {
         let whole = step.returned_key().map_or(0, |key| self.string_bytes(key));

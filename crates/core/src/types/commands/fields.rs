@@ -80,6 +80,8 @@ pub enum Condition {
     IfDigest(u64),
     /// The key is absent, or its value has another digest. Level 2.
     IfNotDigest(u64),
+    /// As `Always`, and ties a step to the one before it: see `tied_steps.rs`. It is a mark of level 6.
+    WithPrevious,
 }
 
 section! {
@@ -393,11 +395,21 @@ impl Expiry {
 }
 
 impl Condition {
+    /// Whether the condition holds for every value, and for an absent key.
+    #[inline]
+    pub(crate) fn always_holds(&self) -> bool {
+        matches!(self, Self::Always | Self::WithPrevious)
+    }
+
     /// Whether the condition depends on the bytes of the key's value.
     #[inline]
     pub(crate) fn reads_value(&self) -> bool {
         match self {
-            Self::Always | Self::IfAbsent | Self::IfPresent | Self::IfVersion(_) => false,
+            Self::Always
+            | Self::WithPrevious
+            | Self::IfAbsent
+            | Self::IfPresent
+            | Self::IfVersion(_) => false,
             Self::IfValue(_) | Self::IfNotValue(_) | Self::IfDigest(_) | Self::IfNotDigest(_) => {
                 true
             }
@@ -408,6 +420,7 @@ impl Condition {
         match self {
             Condition::IfValue(value) | Condition::IfNotValue(value) => value.len(),
             Condition::Always
+            | Condition::WithPrevious
             | Condition::IfAbsent
             | Condition::IfPresent
             | Condition::IfVersion(_)
@@ -420,6 +433,7 @@ impl Condition {
     pub(super) fn level(&self) -> Level {
         match self {
             Condition::Always
+            | Condition::WithPrevious
             | Condition::IfAbsent
             | Condition::IfPresent
             | Condition::IfVersion(_)
@@ -454,6 +468,7 @@ impl Condition {
                 out.put_u8(7);
                 out.put_u64_le(*digest);
             }
+            Condition::WithPrevious => out.put_u8(8),
         }
     }
 
@@ -468,6 +483,7 @@ impl Condition {
             5 => Condition::IfNotValue(value(input)?),
             6 => Condition::IfDigest(wire::get_u64(input, "digest")?),
             7 => Condition::IfNotDigest(wire::get_u64(input, "digest")?),
+            8 => Condition::WithPrevious,
             tag => return Err(wire::Error::Tag { what: "condition", tag: u64::from(tag) }),
         })
     }

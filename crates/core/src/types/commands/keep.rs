@@ -59,6 +59,7 @@ impl Command {
     /// Whether it has a mark, which a build without level 6 cannot decode.
     pub fn is_marked(&self) -> bool {
         match self {
+            _ if self.is_tied() => true,
             Command::Set(set) | Command::GetSet(set) => set.keep != Keep::ByWrite,
             Command::RestorePiece(restore) => restore.is_kept,
             _ => false,
@@ -66,6 +67,7 @@ impl Command {
     }
 
     pub fn unmark(&mut self) {
+        self.untie();
         match self {
             Command::Set(set) | Command::GetSet(set) => set.keep = Keep::ByWrite,
             Command::RestorePiece(restore) => restore.is_kept = false,

@@ -24,6 +24,7 @@ mod scripts;
 mod sequence;
 mod source_policy;
 mod strings;
+pub mod tied_steps;
 mod transaction;
 
 pub use internal::acknowledge::Acknowledge;

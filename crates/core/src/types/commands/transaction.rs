@@ -22,7 +22,7 @@ pub(super) const TAG: u8 = 13;
 
 /// Operations that are applied in order and without interleaving, if every watch holds. All keys belong to one shard. A
 /// step that is refused, or whose condition fails, changes nothing and reports that in its own reply. The other steps
-/// still take effect, as with `EXEC` in Redis, except in `TransactionMode::AllOrNothing`.
+/// still take effect, as with `EXEC` in Redis, except in `TransactionMode::AllOrNothing` and for `tied_steps`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transaction {
     /// Checked at apply, before the first step.

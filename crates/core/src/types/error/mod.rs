@@ -385,7 +385,7 @@ reasons! {
     /// A value operation was used on a [lock](docs/guide/locks.md), a lock operation on a value, or a string operation
     /// on a [collection](docs/guide/collections.md).
     #[error("key: holds the wrong kind: strings, collections and locks each have their own operations; \
-             to read a JSON document, call JSON.GET")]
+             if the key is a lock, use a lock operation; if it is a JSON document, call JSON.GET")]
     WrongKind => {
         tag: 23, name: "wrong_kind", outcome: Rejected, retryable: false,
         grpc: FailedPrecondition, http: 409, title: "The key holds the wrong kind of value",

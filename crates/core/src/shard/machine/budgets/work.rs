@@ -17,6 +17,7 @@ use crate::redis::delivery_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::shard::machine::Machine;
 use crate::shard::machine::scripts::batch::expected_growth;
+use crate::types::commands::tied_steps::is_among_tied;
 use crate::types::limits::{COPIED_VALUE_BYTES_MAX, FLAT_VALUE_BYTES_MAX, FLOAT_BYTES_MAX};
 use crate::types::{
     Call, CallEffect, Command, Condition, Fill, Query, Set, Transaction, TransactionStep, Write,
@@ -54,6 +55,8 @@ pub(in crate::shard::machine) struct ApplyWork<'a> {
     /// Counts every value that a transaction reads: a replica may have to load or decompress it. Only for the leader's
     /// choice of an entry's writes, which is no rule of apply.
     counts_all_reads: bool,
+    /// A lock at another key may refuse the current step.
+    may_be_refused: bool,
 }
 
 impl<'a> ApplyWork<'a> {
@@ -397,9 +400,15 @@ impl Machine {
                 work.touch_paged(self.length(&watch.key, work));
             }
         }
-        for step in &transaction.steps {
+        let mut has_locks = self.has_locks();
+        for (at, step) in transaction.steps.iter().enumerate() {
             match step {
-                TransactionStep::Write(command) => self.add_work(command, work),
+                TransactionStep::Write(command) => {
+                    has_locks |= matches!(command, Command::Lock(_));
+                    work.may_be_refused = has_locks && is_among_tied(&transaction.steps, at);
+                    self.add_work(command, work);
+                    work.may_be_refused = false;
+                }
                 TransactionStep::Read(Query::Call(call)) => _ = self.work_of_reading(call, work),
                 TransactionStep::Read(Query::GetRange(range)) => {
                     self.add_range_read(&range.key, work)
@@ -426,7 +435,7 @@ impl Machine {
         } else {
             work.touch_flat(before)
         }
-        let surely = *condition == Condition::Always;
+        let surely = condition.always_holds() && !work.may_be_refused;
         if self.may_have_length(key, value_bytes) {
             work.make(key, before, if surely { value_bytes } else { value_bytes.max(before) });
         }

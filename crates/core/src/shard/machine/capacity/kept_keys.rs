@@ -30,7 +30,7 @@ impl Machine {
             return self.keeps_marked(set.keep == Keep::Always);
         }
         let is_token = match set.condition {
-            Condition::Always => {
+            Condition::Always | Condition::WithPrevious => {
                 found.is_some_and(|id| self.keyspace.is_kept(id))
                     && !is_disabled(Safeguard::RenewalsKept)
             }
@@ -114,7 +114,7 @@ impl Machine {
         for command in commands {
             if let Command::Set(set) = command
                 && set.keep != Keep::Always
-                && (set.condition == Condition::Always || !set.is_short())
+                && (set.condition.always_holds() || !set.is_short())
             {
                 (total, largest) = (total + stored_bytes(set), largest.max(stored_bytes(set)));
             }

@@ -2,7 +2,7 @@
 
 use crate::shard::keyspace::NEVER;
 use crate::shard::machine::budgets::trial::Fit;
-use crate::shard::machine::step_runner::{AtLimit, StepsRun, run_steps};
+use crate::shard::machine::step_runner::{AtLimit, BESIDE_LOCK, LockCheck, StepsRun, run_steps};
 use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::TransactionMode;
@@ -123,8 +123,6 @@ impl Machine {
         // After any other write, its key holds a string or nothing.
         let changes_kind =
             matches!(first, Some(Command::Lock(_) | Command::Copy(_) | Command::Rename(_)));
-        let has_locks = self.keyspace.locks().0 > 0;
-        let is_lock = |key: &[u8]| has_locks && self.live_entry(key).is_some_and(|it| it.is_lock());
         later.any(|step| match step {
             _ if changes_kind => true,
             TransactionStep::Read(Query::Inspect(_)) => false,
@@ -134,11 +132,11 @@ impl Machine {
             TransactionStep::Write(
                 Command::Set(Set { key, expiry, condition: Condition::Always, .. })
                 | Command::Expire(Expire { key, expiry, .. }),
-            ) => is_lock(key) || self.deadline(*expiry, NEVER).is_err(),
+            ) => self.is_lock(key) || self.deadline(*expiry, NEVER).is_err(),
             TransactionStep::Write(Command::Delete(Delete {
                 key,
                 condition: Condition::Always,
-            })) => is_lock(key),
+            })) => self.is_lock(key),
             _ => true,
         })
     }
@@ -172,9 +170,16 @@ impl Machine {
         let mut next_version = first_version;
         // The sizes of all `Set`s were checked. Only a new lock leaves less room for a value.
         let lock_bytes = self.keyspace.locks().1;
+        let mut lock_check = LockCheck::default();
         run_steps(steps, at_limit, |step, reply_bytes| {
             let version = next_version;
             next_version += 1;
+            if self.has_locks() {
+                let remaining = &steps[(version - first_version) as usize..];
+                if lock_check.refuses(remaining, |command| Ok(self.has_lock(command)))? {
+                    return Ok(BESIDE_LOCK);
+                }
+            }
             match step {
                 // Its reply carries no value.
                 TransactionStep::Write(Command::Set(set))

@@ -23,9 +23,11 @@ use crate::shard::machine::scripts::granted_memory::{granted_settings, waits_for
 use crate::shard::machine::scripts::host::{ScriptOutcome, ScriptRun, interruption};
 use crate::shard::machine::scripts::keys::{ScriptKeys, ShardRules};
 use crate::shard::machine::scripts::prefix::DOES_NOT_FIT;
+use crate::shard::machine::step_runner::BESIDE_LOCK;
 use crate::shard::replies::session::Slots;
 use crate::shard::script_clock::ScriptClock;
 use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::commands::tied_steps::is_among_tied;
 use crate::types::commands::{AnchoredReply, RoomCredit, TransactionMode};
 use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
 use crate::types::script::Interpreter;
@@ -341,13 +343,7 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
                 if refusal.is_over_budget()
                     && matches!(self.request.write.command, Command::Transaction(_)) =>
             {
-                self.links.end_request(false);
-                self.links.current.has_popped = false;
-                self.links.current.copied_bytes = 0;
-                // An overlay rolls back, and frees its share, only with its next message.
-                let idle =
-                    OverlayTask::Steps { transaction: Transaction::default(), reply_bytes: 0 };
-                self.ask_participants(&idle)?;
+                self.roll_back_steps()?;
                 self.links.current.sharing = Sharing::InTurn;
                 self.run_steps(rules)
             }
@@ -355,12 +351,36 @@ impl<'a, 'b> RequestTurn<'a, 'b> {
         }
     }
 
+    /// Takes the request's steps back, so that they can run again.
+    fn roll_back_steps(&mut self) -> Result<(), Refusal> {
+        self.links.end_request(false);
+        self.links.current.has_popped = false;
+        self.links.current.copied_bytes = 0;
+        // An overlay rolls back, and frees its share, only with its next message.
+        let idle = OverlayTask::Steps { transaction: Transaction::default(), reply_bytes: 0 };
+        self.ask_participants(&idle).map(drop)
+    }
+
+    /// INV-9: runs the steps again if a tied one has met a lock. That is rare, so the first run asks no shard for its locks.
+    fn run_whole_commands(
+        &mut self,
+        steps: &[TransactionStep],
+        ShardRules { budget, .. }: ShardRules,
+    ) -> Result<Vec<Reply>, Refusal> {
+        let replies = HeldKeys { links: self.links, budget }.run_all(steps.to_vec(), &mut 0)?;
+        if !(0..replies.len()).any(|at| replies[at] == BESIDE_LOCK && is_among_tied(steps, at)) {
+            return Ok(replies);
+        }
+        self.roll_back_steps()?;
+        HeldKeys { links: self.links, budget }.run_around_locks(steps, &replies)
+    }
+
     fn run_steps(&mut self, rules: ShardRules) -> Result<Reply, Refusal> {
         let mut keys = HeldKeys { links: self.links, budget: rules.budget };
         match &self.request.write.command {
             Command::Transaction(transaction) => match keys.check(transaction)? {
                 Some(reply) => Ok(reply),
-                None => keys.run_all(transaction.steps.clone(), &mut 0).map(Reply::Transaction),
+                None => self.run_whole_commands(&transaction.steps, rules).map(Reply::Transaction),
             },
             Command::Flush(flush) => {
                 let database = match flush.target {

@@ -9,12 +9,13 @@ use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
 use crate::shard::keyspace::slot_of_position;
 use crate::shard::machine::scripts::host::EXCUSED_US_MAX;
 use crate::shard::machine::scripts::keys::ScriptKeys;
+use crate::shard::machine::step_runner::BESIDE_LOCK;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::SwapDatabases;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Database, Keys, Refusal, Reply, RequestLimits, SLOTS, Scan, ShardId, Slot, SlotSet,
-    Transaction, TransactionStep,
+    Answer, Command, Condition, Database, Keys, Refusal, Reply, RequestLimits, SLOTS, Scan,
+    ShardId, Slot, SlotSet, Transaction, TransactionStep, Watch,
 };
 
 pub(super) struct HeldKeys<'a, 'b> {
@@ -41,6 +42,33 @@ impl HeldKeys<'_, '_> {
             replies.push(reply);
         }
         self.run_together(queued, &mut replies, reply_bytes)?;
+        Ok(replies)
+    }
+
+    /// Runs steps again after `run_all`, which ignores ties, has given the replies `first`. Only a command that may meet a
+    /// lock costs a further message.
+    pub(super) fn run_around_locks(
+        &mut self,
+        steps: &[TransactionStep],
+        first: &[Reply],
+    ) -> Result<Vec<Reply>, Refusal> {
+        // Whether a new lock gets its key depends on the commands before it, so this run may differ.
+        let acquires = steps.iter().any(|step| matches!(step.write(), Some(Command::Lock(_))));
+        let mut replies = Vec::with_capacity(steps.len());
+        let (mut end, mut reply_bytes) = (0, 0);
+        for command in steps.chunk_by(|_, next| next.is_tied()) {
+            let start = end;
+            end += command.len();
+            if command.len() > 1 && (acquires || first[start..end].contains(&BESIDE_LOCK)) {
+                let earlier = steps[replies.len()..start].to_vec();
+                replies.extend(self.run_all(earlier, &mut reply_bytes)?);
+                if self.has_lock(command)? {
+                    replies.resize(end, BESIDE_LOCK);
+                }
+            }
+        }
+        let rest = steps[replies.len()..].to_vec();
+        replies.extend(self.run_all(rest, &mut reply_bytes)?);
         Ok(replies)
     }
 
@@ -138,6 +166,18 @@ impl ScriptKeys for HeldKeys<'_, '_> {
             }
         }
         Ok(failed.into_iter().min().map(|(watch, current)| Reply::Aborted { watch, current }))
+    }
+
+    /// A lock refuses even a watch that always holds.
+    fn has_lock(&mut self, steps: &[TransactionStep]) -> Result<bool, Refusal> {
+        let keys = steps.iter().filter_map(TransactionStep::key);
+        let watches = keys.map(|key| Watch::new(key.clone(), Condition::Always)).collect();
+        match self.check(&Transaction::new(watches, Vec::new()))? {
+            None => Ok(false),
+            Some(Reply::Refused(Refusal::WrongKind)) => Ok(true),
+            Some(Reply::Refused(refusal)) => Err(refusal),
+            Some(_) => Err(BROKEN),
+        }
     }
 
     fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal> {

@@ -10,6 +10,7 @@ use crate::shard::machine::capacity::protected_keys::declared_keys;
 use crate::shard::machine::overlay::budget::OverlayBudget;
 use crate::shard::machine::overlay::request_steps::RequestSteps;
 use crate::shard::machine::overlay::{Overlay, ShardSource};
+use crate::shard::machine::step_runner::{BESIDE_LOCK, LockCheck};
 use crate::shard::replies::session::Slots;
 use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::Interpreter;
@@ -184,8 +185,11 @@ impl<'a, E: ShardSource + ScriptEnvironment> EntryRun<'a, E> {
         };
         let mut replies = Vec::with_capacity(item.steps.len());
         let mut reply_bytes = 0;
-        for step in item.steps {
-            replies.push(keys.step(step, &mut reply_bytes)?);
+        let (mut steps, mut lock_check) = (item.steps.into_iter(), LockCheck::default());
+        loop {
+            let is_refused = lock_check.refuses(steps.as_slice(), |tied| keys.has_lock(tied))?;
+            let Some(step) = steps.next() else { break };
+            replies.push(if is_refused { BESIDE_LOCK } else { keys.step(step, &mut reply_bytes)? });
             if reply_bytes > reply_bytes_max {
                 return Err(DOES_NOT_FIT);
             }

@@ -23,9 +23,10 @@ use crate::redis::row::{Row, Run};
 use crate::redis::scripts::script_reads::ScriptReads;
 use crate::redis::server::ServerCommand;
 use crate::shard::machine::overlay::request_steps::{stopped, unless_too_large, within_shard};
-use crate::shard::machine::step_runner::{AtLimit, run_steps};
+use crate::shard::machine::step_runner::{AtLimit, BESIDE_LOCK, LockCheck, run_steps};
 use crate::shard::script_clock::ScriptClock;
 use crate::text::units::time::millis;
+use crate::types::commands::tied_steps::leading_tied;
 use crate::types::commands::{ScriptSettings, SourcePolicy, StopCause};
 use crate::types::libraries::FunctionSource;
 use crate::types::request::{Multi, Operation, Response};
@@ -242,16 +243,21 @@ impl<'a> ScriptRun<'a> {
         }
         // Only the first step with a digest needs to have the text.
         let mut sources = BTreeMap::new();
-        let run = run_steps(&transaction.steps, AtLimit::Refuse, |step, reply_bytes| match step {
-            TransactionStep::Write(Command::Script(script)) => {
-                let bytes_max = self.budget.reply_bytes.saturating_sub(*reply_bytes);
-                let source =
-                    sources.entry(script.source.sha).or_insert_with(|| script.source.clone());
-                let reply = self.script(script, source, interpreter, bytes_max)?;
-                *reply_bytes += reply.payload_bytes();
-                Ok(reply)
+        let (mut later, mut lock_check) = (&transaction.steps[..], LockCheck::default());
+        let run = run_steps(&transaction.steps, AtLimit::Refuse, |step, reply_bytes| {
+            let remaining = later;
+            later = &remaining[1..];
+            if lock_check.refuses(remaining, |tied| self.keys.has_lock(tied))? {
+                return Ok(BESIDE_LOCK);
             }
-            step => self.step(step.clone(), reply_bytes),
+            let TransactionStep::Write(Command::Script(script)) = step else {
+                return self.step(step.clone(), reply_bytes);
+            };
+            let bytes_max = self.budget.reply_bytes.saturating_sub(*reply_bytes);
+            let source = sources.entry(script.source.sha).or_insert_with(|| script.source.clone());
+            let reply = self.script(script, source, interpreter, bytes_max)?;
+            *reply_bytes += reply.payload_bytes();
+            Ok(reply)
         });
         match run.stopped {
             Some(refusal) => Err(refusal),
@@ -353,7 +359,9 @@ impl<'a> ScriptRun<'a> {
         }
         match step {
             TransactionStep::Write(command) => {
-                if self.is_lua && self.level.has_kept_keys() {
+                if self.level < Level::TIED_STEPS {
+                    command.unmark();
+                } else if self.is_lua && self.level.has_kept_keys() {
                     match self.source_policy {
                         Some(source) => command.mark_replayed(source),
                         None => command.mark_scripted(),
@@ -385,6 +393,10 @@ impl<'a> ScriptRun<'a> {
             results.push(self.prepare(step).map(|()| ShardAnswer::Written(Reply::Done)));
             matches!(results.last(), Some(Ok(_)))
         });
+        if leading_tied(&steps).is_some() && self.keys.has_lock(&steps)? {
+            results.fill(ShardAnswer::Written(BESIDE_LOCK).into_result());
+            return Ok(results);
+        }
         let mut replies = self.call_replies();
         let mut places = results.iter_mut().filter(|result| result.is_ok());
         self.keys.steps(steps, &mut |reply| {

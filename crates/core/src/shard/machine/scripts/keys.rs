@@ -47,6 +47,9 @@ pub(in crate::shard::machine) trait ScriptKeys {
     /// The reply of a transaction that is refused or aborted as a whole.
     fn check(&mut self, transaction: &Transaction) -> Result<Option<Reply>, Refusal>;
 
+    /// Whether a key of these tied steps is a lock. `step` and `steps` ignore ties, so their caller asks first.
+    fn has_lock(&mut self, steps: &[TransactionStep]) -> Result<bool, Refusal>;
+
     fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal>;
 
     /// Runs the steps of one command, and passes their replies to `take`.
@@ -137,6 +140,17 @@ pub(in crate::shard::machine) struct OwnKeys<'a, S> {
 impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
     fn check(&mut self, transaction: &Transaction) -> Result<Option<Reply>, Refusal> {
         self.request.check(self.overlay, self.source, transaction)
+    }
+
+    fn has_lock(&mut self, steps: &[TransactionStep]) -> Result<bool, Refusal> {
+        // This overlay creates no lock: see `step`.
+        if !self.source.with_machine(|shard| shard.has_locks()) {
+            return Ok(false);
+        }
+        let mut keys = steps.iter().filter_map(TransactionStep::key);
+        self.used.add(keys.clone());
+        keys.try_for_each(|key| self.request.load(self.overlay, self.source, key))?;
+        Ok(self.overlay.machine.has_lock(steps))
     }
 
     fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal> {

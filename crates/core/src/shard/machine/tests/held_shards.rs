@@ -1,6 +1,7 @@
 //! Three machines that run cross-shard batches, for the tests of the child modules.
 
 mod atomicity;
+mod beside_locks;
 mod bulk_steps;
 mod clocks;
 mod equivalence;

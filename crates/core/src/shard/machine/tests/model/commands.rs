@@ -314,7 +314,7 @@ impl Model {
             Condition::IfVersion(version) => current == Some(*version),
             Condition::IfValue(value) => data == Some(value),
             Condition::IfNotValue(value) => data != Some(value),
-            Condition::IfDigest(_) | Condition::IfNotDigest(_) => {
+            Condition::IfDigest(_) | Condition::IfNotDigest(_) | Condition::WithPrevious => {
                 unreachable!("the random logs have none")
             }
         }
