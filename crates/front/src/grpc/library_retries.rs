@@ -25,6 +25,10 @@ static PREVIOUS_ATTEMPTS: HeaderName = HeaderName::from_static("grpc-previous-rp
 /// Two refusals for load still send a call to other nodes. A library then has at most three attempts left.
 const ATTEMPTS_BEFORE_WAIT: u32 = 2;
 
+/// The pushback after each attempt at a stopping node, in milliseconds. Together they outlast `shutdown.quiet`, in which
+/// a library still uses the connection. Its own pauses are random, and may all be short.
+const STOPPING_PUSHBACKS_MS: [u32; 4] = [100, 300, 900, 2700];
+
 fn previous_attempts(headers: &HeaderMap) -> u32 {
     // A count that cannot be read is that of some retry.
     let parse = |count: &HeaderValue| count.to_str().ok()?.parse::<u32>().ok();
@@ -135,6 +139,10 @@ impl<'a> CallAttempt<'a> {
         // A full shard shares its code with overload.
         if self.kind == CallKind::KeylessWrite || error.reason == Reason::OutOfMemory {
             status.metadata_mut().insert(PUSHBACK, MetadataValue::from_static("-1"));
+        } else if error.reason == Reason::Stopping
+            && let Some(&ms) = STOPPING_PUSHBACKS_MS.get(previous_attempts(self.headers) as usize)
+        {
+            status.metadata_mut().insert(PUSHBACK, MetadataValue::from(ms));
         }
         status
     }
@@ -142,6 +150,8 @@ impl<'a> CallAttempt<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bytes::Bytes;
     use raftcache_core::types::{Command, Consistency, Get, Increment, Query, Resource};
     use raftcache_service::Operation;
@@ -176,6 +186,20 @@ mod tests {
         assert_eq!(overloaded(&write, &[KEY, RETRY]), ["resource_exhausted", "unknown", "100"]);
         assert_eq!(overloaded(&write, &[]), ["resource_exhausted", "rejected", "-1"]);
         assert_eq!(overloaded(&write, &[RETRY]), ["lost", "unknown", "-1"]);
+    }
+
+    #[test]
+    fn the_attempts_of_a_library_outlast_a_stopping_node() {
+        let pushback = |previous: u32| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert(RETRY.0, MetadataValue::from(previous));
+            let stopping = Reason::Stopping.into();
+            let status = CallAttempt::new(&metadata).status(&stopping, &RoutingTable::default());
+            let ms = status.metadata().get(PUSHBACK).unwrap().to_str().unwrap().parse().unwrap();
+            Duration::from_millis(ms)
+        };
+        let before_fourth: Duration = (0..3).map(pushback).sum();
+        assert!(before_fourth > crate::FrontLimits::default().shutdown.quiet);
     }
 
     /// INV-5: the password may have changed after the first attempt was applied.
