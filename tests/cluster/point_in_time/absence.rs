@@ -1,8 +1,6 @@
 //! What a node keeps for a `backup follow` that is paused.
 
-use std::path::Path;
-use std::process::Command;
-
+use raftcache_storage::disk::{Disk as _, RealDisk};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
@@ -14,13 +12,6 @@ use crate::turn;
 const LOGS_MIB_MAX: u64 = 8 * 16 + 256;
 /// A replica counts its bytes each second, and the write-ahead log frees whole files.
 const SLACK_MIB: u64 = 256;
-
-/// The node's own metric is measured too rarely to show a peak. `du` skips the files that the node deletes meanwhile.
-fn mib_in(directory: &Path) -> u64 {
-    let output = Command::new("du").arg("-sk").arg(directory).output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    text.split_whitespace().next().unwrap().parse::<u64>().unwrap() >> 10
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_logs_of_a_node_share_one_limit_for_a_paused_command() {
@@ -35,7 +26,9 @@ async fn all_logs_of_a_node_share_one_limit_for_a_paused_command() {
         for key in 0..64 {
             client.set(format!("key {key}"), value.clone()).await.unwrap();
         }
-        peak_mib = peak_mib.max(mib_in(&cluster.data_dir(0).join("wal")));
+        // The node's own metric is measured too rarely to show a peak.
+        let used = RealDisk.used_bytes(&cluster.data_dir(0).join("wal")).unwrap();
+        peak_mib = peak_mib.max(used >> 20);
     }
     println!("the logs had up to {peak_mib} MiB");
     assert!((200..LOGS_MIB_MAX + SLACK_MIB).contains(&peak_mib), "{peak_mib} MiB");
