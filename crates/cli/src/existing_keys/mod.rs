@@ -4,6 +4,7 @@
 //! keys. A larger value is compared page by page with its `saved_value`. `report` names the keys that differ.
 
 mod json_numbers;
+mod paged_values;
 mod report;
 pub(crate) mod saved_value;
 pub(crate) mod script_runner;
@@ -20,6 +21,7 @@ use raftcache_core::types::database::client_key;
 use raftcache_core::types::double::parse_double;
 use raftcache_core::types::{CollectionType, Database, RequestLimits};
 
+use self::paged_values::{compare_filter, compare_stream};
 pub(crate) use self::report::{
     DifferenceArgs, DifferenceReport, Differences, KeyAction, KeyDifference, ValueSummary,
 };
@@ -210,7 +212,15 @@ impl KeyComparer {
         match of {
             _ if has_other_size => Ok(Some("the size differs".to_owned())),
             None => self.compare_string(key, saved).await,
-            Some(CollectionType::Stream | CollectionType::Json | CollectionType::Bloom) => {
+            Some(CollectionType::Stream) => {
+                let stream = saved.collection().and_then(|value| value.stream());
+                compare_stream(&self.scripts, key, stream.unwrap_or_default()).await
+            }
+            Some(CollectionType::Bloom) => {
+                let records = saved.collection().and_then(|value| value.records());
+                compare_filter(&self.scripts, key, records.context("a filter has records")?).await
+            }
+            Some(CollectionType::Json) => {
                 match self.scripts.read_key(key, command!["DUMP"]).await? {
                     CallReply::Value(payload) => compare_payload(saved, &payload),
                     _ => Ok(Some(format!("it {ONLY_IN_SOURCE}"))),
@@ -247,25 +257,13 @@ impl KeyComparer {
         let (of, mut start) = (saved.collection_type().context("a string has no elements")?, 0);
         while start < saved.len() {
             let (page, end) = saved.page(start, false);
-            let by_name = |verb: &str| {
-                let mut read = command![verb];
-                read.extend(page.iter().map(|element| element.name.clone()));
-                read
-            };
-            let read = match of {
-                CollectionType::List => {
-                    command!["LRANGE", start.to_string(), (end - 1).to_string()]
-                }
-                CollectionType::Set => by_name("SMISMEMBER"),
-                CollectionType::SortedSet => by_name("ZMSCORE"),
-                _ => by_name("HMGET"),
-            };
-            let found = match page.is_empty() {
-                true => Vec::new(),
-                false => items(self.scripts.read_key(key, read).await?)?,
-            };
+            let mut found = Vec::new().into_iter();
             for (at, element) in page.iter().enumerate() {
-                let problem = match found.get(at).and_then(|found| is_equal(of, element, found)) {
+                if found.len() == 0 {
+                    let read = read_elements(of, start + at, &page[at..]);
+                    found = self.scripts.read_page(key, read).await?.into_iter();
+                }
+                let problem = match found.next().and_then(|found| is_equal(of, element, &found)) {
                     Some(true) => continue,
                     None if may_lack => continue,
                     None => ONLY_IN_SOURCE,
@@ -309,6 +307,20 @@ impl KeyComparer {
             Some(format!("{} {difference}", named("field", &field.name)))
         }))
     }
+}
+
+/// The command that reads the cluster's side of some elements, the first of which has this rank.
+fn read_elements(of: CollectionType, rank: usize, elements: &[SavedElement]) -> Vec<Bytes> {
+    let mut read = match of {
+        CollectionType::List => {
+            return command!["LRANGE", rank.to_string(), (rank + elements.len() - 1).to_string()];
+        }
+        CollectionType::Set => command!["SMISMEMBER"],
+        CollectionType::SortedSet => command!["ZMSCORE"],
+        _ => command!["HMGET"],
+    };
+    read.extend(elements.iter().map(|element| element.name.clone()));
+    read
 }
 
 /// `None` if the cluster's collection lacks the element.

@@ -15,7 +15,7 @@ use super::ValueSummary;
 use crate::cluster_clock;
 
 /// A page ends with the element that reaches either limit. Lua unpacks fewer than 8,000 words.
-const PAGE_ELEMENTS: usize = 2_048;
+pub(super) const PAGE_ELEMENTS: usize = 2_048;
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
 pub(crate) enum SavedValue {

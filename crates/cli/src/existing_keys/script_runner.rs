@@ -19,6 +19,20 @@ use crate::redis_server::connection::command;
 /// The client retries a call for this long, under one request id.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const UNEXPECTED: &str = "the node's reply has an unexpected form";
+/// Runs a command whose reply is an array. Leaves out the last items once it has 512 KiB.
+const READ_PAGE: &str = "
+local function bytes(item)
+  if type(item) ~= 'table' then return type(item) == 'string' and #item + 32 or 32 end
+  local sum = 32
+  for _, inner in ipairs(item) do sum = sum + bytes(inner) end
+  return sum
+end
+local items, total = redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3)), 0
+for at, item in ipairs(items) do
+  total = total + bytes(item)
+  if total > 524288 then items[at + 1] = nil break end
+end
+return items";
 
 /// The cluster will not run this call, for example because the user lacks a right. Other calls may succeed.
 #[derive(Debug, thiserror::Error)]
@@ -96,6 +110,15 @@ impl ScriptRunner {
     pub async fn read_key(&self, key: &Bytes, words: Vec<Bytes>) -> anyhow::Result<CallReply> {
         let script = "return redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))";
         self.read(script, std::slice::from_ref(key), words).await
+    }
+
+    /// The first items of a reply of `read_key`: at least one if it has any, and not much more than a page.
+    pub async fn read_page(
+        &self,
+        key: &Bytes,
+        words: Vec<Bytes>,
+    ) -> anyhow::Result<Vec<CallReply>> {
+        items(self.read(READ_PAGE, std::slice::from_ref(key), words).await?)
     }
 }
 

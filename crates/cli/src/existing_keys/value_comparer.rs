@@ -1,6 +1,6 @@
 //! Compares two values as clients see them, whatever their encodings.
 
-use raftcache_core::bloom::{self, BloomFilter, FilterLink};
+use raftcache_core::bloom::{self, BloomFilter, FilterChain, FilterLink};
 use raftcache_core::collection::{
     CollectionRef, GroupRef, HashRef, LiveHash, RecordsRef, StreamId, StreamRef,
 };
@@ -13,6 +13,7 @@ use super::json_numbers::is_same_number;
 
 pub(crate) const ONLY_IN_SOURCE: &str = "is missing in the cluster";
 pub(crate) const ONLY_IN_CLUSTER: &str = "is only in the cluster";
+pub(super) const BITS_DIFFER: &str = "the filter's bits differ";
 /// Bytes of a field's or a member's name in a message.
 const NAME_BYTES_MAX: usize = 100;
 /// Bytes of a filter's bits that are compared at a time.
@@ -147,7 +148,11 @@ pub(crate) fn named(what: &str, name: &[u8]) -> String {
     format!("{what} \"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
 }
 
-fn unequal<T: PartialEq + std::fmt::Display>(what: &str, source: T, cluster: T) -> Option<String> {
+pub(super) fn unequal<T: PartialEq + std::fmt::Display>(
+    what: &str,
+    source: T,
+    cluster: T,
+) -> Option<String> {
     (source != cluster)
         .then(|| format!("{what} is {source} in the source and {cluster} in the cluster"))
 }
@@ -206,20 +211,24 @@ fn documents(
 }
 
 /// Leaves out the bits per item. Their last digit depends on the server's logarithm, and no answer depends on them.
+pub(super) fn filter_chains(theirs: &FilterChain, ours: &FilterChain) -> Option<String> {
+    let shape =
+        |link: &FilterLink| (link.capacity, link.error_rate, link.hashes, link.bits, link.items);
+    let has_same_shape = theirs.options() == ours.options()
+        && theirs.links().iter().map(shape).eq(ours.links().iter().map(shape));
+    unequal("the number of items", theirs.items(), ours.items())
+        .or_else(|| unequal("the capacity", theirs.capacity(), ours.capacity()))
+        .or_else(|| unequal("the expansion", theirs.expansion(), ours.expansion()))
+        .or_else(|| (!has_same_shape).then(|| "the filter's parameters differ".to_owned()))
+}
+
 fn filters(
     source: RecordsRef<'_>,
     cluster: RecordsRef<'_>,
 ) -> Result<Option<String>, bloom::Error> {
     let (source, cluster) = (BloomFilter::open(source)?, BloomFilter::open(cluster)?);
     let (theirs, ours) = (source.chain()?, cluster.chain()?);
-    let shape =
-        |link: &FilterLink| (link.capacity, link.error_rate, link.hashes, link.bits, link.items);
-    let has_same_shape = theirs.options() == ours.options()
-        && theirs.links().iter().map(shape).eq(ours.links().iter().map(shape));
-    let difference = unequal("the number of items", theirs.items(), ours.items())
-        .or_else(|| unequal("the capacity", theirs.capacity(), ours.capacity()))
-        .or_else(|| unequal("the expansion", theirs.expansion(), ours.expansion()))
-        .or_else(|| (!has_same_shape).then(|| "the filter's parameters differ".to_owned()));
+    let difference = filter_chains(&theirs, &ours);
     if difference.is_some() {
         return Ok(difference);
     }
@@ -231,7 +240,7 @@ fn filters(
                 .map(|()| bits)
         };
         if page(source)? != page(cluster)? {
-            return Ok(Some("the filter's bits differ".to_owned()));
+            return Ok(Some(BITS_DIFFER.to_owned()));
         }
     }
     Ok(None)

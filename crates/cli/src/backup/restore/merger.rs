@@ -7,6 +7,7 @@ use std::collections::HashSet;
 
 use anyhow::ensure;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use raftcache_client::CallReply;
 use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::{CollectionType, Database};
@@ -24,7 +25,11 @@ use crate::existing_keys::{Comparison, KeyAction, KeyComparer, KeyDifference, Va
 use crate::redis_server::connection::command;
 
 /// Elements of the cluster's list in one read.
-const READ_ELEMENTS: u64 = 512;
+const READ_ELEMENTS: usize = 2_048;
+/// Old elements whose hashes are held at once, in 4.5 MiB. The cluster's list is read once for so many.
+const HASHED_ELEMENTS: usize = 450_000;
+/// Keys whose conflicts are looked for at once.
+const CHECKS_MAX: usize = 16;
 
 /// Adds a page to each key after the journal. Returns an empty text for each, or else why it has not.
 const ADD_PAGES: &str = "
@@ -170,9 +175,19 @@ impl Merger<'_> {
                 }
             };
         let (gap, mut begun) = (records.pop().flatten(), Vec::new());
-        for (mut merge, recorded) in merges.into_iter().zip(records) {
+        let mut checks = Vec::new();
+        for (merge, recorded) in merges.iter_mut().zip(records) {
             merge.recorded = recorded.unwrap_or_default();
-            match Refused::split(self.begin(&mut merge, gap.as_deref()).await)? {
+        }
+        for merges in merges.chunks_mut(CHECKS_MAX) {
+            let mut running = Vec::new();
+            for merge in merges {
+                running.push(self.begin(merge, gap.as_deref()));
+            }
+            checks.extend(join_all(running).await);
+        }
+        for (mut merge, check) in merges.into_iter().zip(checks) {
+            match Refused::split(check)? {
                 Ok(true) if self.is_dry_run => merge.finish(true),
                 Ok(true) => begun.push(merge),
                 Ok(false) => {}
@@ -236,16 +251,26 @@ impl Merger<'_> {
         live_len: u64,
     ) -> anyhow::Result<Option<String>> {
         let list = merge.saved.collection().and_then(|value| value.list()).unwrap_or_default();
-        let old: HashSet<u64> = list.iter().map(xxh3_64).collect();
-        for start in (0..live_len).step_by(READ_ELEMENTS as usize) {
-            let read =
-                command!["LRANGE", start.to_string(), (start + READ_ELEMENTS - 1).to_string()];
-            for reply in items(self.comparer.scripts.read_key(&merge.entry.key, read).await?)? {
-                if let CallReply::Value(element) = reply
-                    && old.contains(&xxh3_64(&element))
-                {
-                    return Ok(Some(format!("both sides have the {}", named("element", &element))));
+        for first in (0..list.len()).step_by(HASHED_ELEMENTS) {
+            let ranks = first..list.len().min(first + HASHED_ELEMENTS);
+            let old: HashSet<u64> = list.range(ranks).map(xxh3_64).collect();
+            // The first read is short, because the elements may be long.
+            let (mut start, mut count) = (0, 16);
+            while start < live_len as usize {
+                let read = command!["LRANGE", start.to_string(), (start + count - 1).to_string()];
+                let found = self.comparer.scripts.read_page(&merge.entry.key, read).await?;
+                for reply in &found {
+                    if let CallReply::Value(element) = reply
+                        && old.contains(&xxh3_64(element))
+                    {
+                        return Ok(Some(format!(
+                            "both sides have the {}",
+                            named("element", element)
+                        )));
+                    }
                 }
+                start += if found.is_empty() { live_len as usize } else { found.len() };
+                count = READ_ELEMENTS.min(2 * found.len());
             }
         }
         Ok(None)
