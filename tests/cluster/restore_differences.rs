@@ -3,7 +3,8 @@
 use std::fs;
 
 use raftcache_client::{CallReply, Client};
-use raftcache_test_support::harness::{ProcessCluster, Shape};
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::{Process, until};
 use serde_json::{Value, json};
 
 use crate::backup::{connect, redis};
@@ -166,6 +167,90 @@ async fn a_queue_is_merged_after_a_restore_of_more_queues_than_it_records() {
     restore(&cluster, &backup, &[], 1);
     assert_eq!(restore(&cluster, &backup, &["--merge", "--match", "j*"], 0)["merged"], 1);
     assert_eq!(run(&cluster, "LRANGE jobs 0 -1").await, "*2 a b");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_restore_is_repeated_without_the_queues_that_workers_have_emptied() {
+    let _turn = half_a_turn().await;
+    let large = |key| many("rpush", key, "string.rep('x', 200)");
+    let sets = |member: u8| {
+        format!(
+            "EVAL \"for i = 1, 2000 do redis.call('sadd', '{{q}}' .. string.rep('s', 600) .. i, {member}) end\" 0\n"
+        )
+    };
+    let old = [
+        "RPUSH {q}early a\n",
+        &large("{q}large"),
+        "RPUSH {q}doubtful a\n",
+        &sets(1),
+        large("{q}unsent").trim_end(),
+    ]
+    .concat();
+    let (cluster, backup) = backed_up(&old).await;
+    run(&cluster, &format!("FLUSHALL\n{}PING", sets(2))).await;
+    // Nobody reads the pipe, so the restore stops while it names the sets.
+    let pipe = cluster.dir.path().join("pipe").to_str().unwrap().to_owned();
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let _open = fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    let addr = &cluster.members[0].grpc;
+    let args = ["backup", "restore", &backup, "--differences", &pipe, "--addr", addr];
+    let first = Process::start("restore", cluster.dir.path(), &args);
+    let is_written = async || (run(&cluster, "EXISTS {q}doubtful").await == ":1").then_some(());
+    until("the third queue is written", FORMS, is_written).await;
+    first.kill();
+    let queues = "{q}early {q}large {q}doubtful";
+    assert_eq!(run(&cluster, &format!("DEL {queues}\nEXISTS {{q}}unsent")).await, ":3 :0");
+
+    let read = format!("EXISTS {queues}\nLLEN {{q}}unsent\nHEXISTS raftcache:restored checkpoint");
+    restore(&cluster, &backup, &["--match", "{q}e*"], 2);
+    for (flags, after) in [(&["--dry-run"][..], ":0 :0 :1"), (&[], ":0 :5000 :0")] {
+        assert_eq!(restore(&cluster, &backup, flags, 1)["written"], 1);
+        assert_eq!(run(&cluster, &read).await, after);
+        assert_eq!(listed(&cluster, "restored_earlier"), "{q}early {q}large");
+        assert!(listed(&cluster, "left").starts_with("{q}doubtful "));
+    }
+    restore(&cluster, &backup, &["--merge", "--exclude", "{q}s*"], 1);
+    assert_eq!(run(&cluster, &read).await, ":0 :5000 :0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_record_of_a_restore_neither_stays_nor_takes_the_place_of_a_key() {
+    let _turn = half_a_turn().await;
+    let (cluster, backup) = backed_up("RPUSH a 1\nRPUSH b 1\nSADD c 1").await;
+    for entries in ["100", "3"] {
+        run(&cluster, "FLUSHALL").await;
+        raftcache(&cluster, 0, &["eviction", "set", "noeviction", "--entries", entries]);
+        assert_eq!(restore(&cluster, &backup, &[], 0)["written"], 3);
+        assert_eq!(run(&cluster, "DBSIZE").await, ":3");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_difference_behind_the_first_page_is_found() {
+    let _turn = half_a_turn().await;
+    let old = many("xadd", "stream", "i .. '-0', 'f', string.rep('x', 20)")
+        + "XGROUP CREATE stream g 0\nXREADGROUP GROUP g c COUNT 4000 STREAMS stream >\n\
+           BF.RESERVE bloom 0.001 1000000\nBF.ADD bloom a\nRPUSH list a";
+    let (cluster, backup) = backed_up(&old).await;
+    assert_eq!(restore(&cluster, &backup, &[], 0)["present"], 3);
+    let long =
+        "EVAL \"for i = 1, 9 do redis.call('lpush', 'list', string.rep('x', 200000)) end\" 0";
+    for (change, why) in [
+        ("XACK stream g 4000-0", "pending entries is 4000 in the source and 3999"),
+        ("XCLAIM stream g c 0 3999-0", "pending entry 3999-0 differs"),
+        ("XGROUP SETID stream g 7-0", "last delivered id is 4000-0 in the source and 7-0"),
+        ("XGROUP CREATECONSUMER stream g new", "consumer \"new\" is only in the cluster"),
+        ("XGROUP DESTROY stream g", "groups is 1 in the source and 0"),
+        ("XSETID stream 9000-0", "last id is 5000-0 in the source and 9000-0"),
+        ("XDEL stream 4999-0\nXADD stream * f y", "entry 4999-0 differs"),
+        ("DEL bloom\nBF.RESERVE bloom 0.001 1000000\nBF.ADD bloom b", "bits differ"),
+        (long, "both sides have the element \"a\""),
+    ] {
+        run(&cluster, change).await;
+        let result = restore(&cluster, &backup, &["--merge", "--dry-run"], 1);
+        assert!(result["differences"][0]["why"].as_str().unwrap().contains(why), "{result}");
+        restore(&cluster, &backup, &["--replace"], 0);
+    }
 }
 
 /// Pops ids as rq does, and pushes new ones until `has_ended`. Returns the ids, and the number of new ones.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{anyhow, ensure};
 use raftcache_base::runtime::clock::now;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use crate::exit;
@@ -17,6 +18,7 @@ const INTERRUPTED: &str = "interrupted";
 
 static STOP: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
 static LISTENER: OnceLock<io::Result<()>> = OnceLock::new();
+static DEFERRAL: Semaphore = Semaphore::const_new(1);
 
 /// Catches both signals until the process ends. A second signal ends the process at once.
 pub fn listen() -> anyhow::Result<()> {
@@ -59,14 +61,23 @@ pub fn check() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Keeps `unless_interrupted` from dropping its work, until the result is dropped.
+pub async fn defer() -> SemaphorePermit<'static> {
+    DEFERRAL.acquire().await.expect("the semaphore is never closed")
+}
+
 /// Drops `work` at the first signal.
 pub async fn unless_interrupted<T>(
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     listen()?;
+    let stopped = async {
+        STOP.cancelled().await;
+        defer().await
+    };
     tokio::select! {
         biased;
-        () = STOP.cancelled() => Err(anyhow!(INTERRUPTED)),
+        _ = stopped => Err(anyhow!(INTERRUPTED)),
         result = work => result,
     }
 }

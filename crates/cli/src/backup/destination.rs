@@ -6,6 +6,7 @@ use raftcache_core::types::database::split_stored_key;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 
 use super::key_filter::parse_database;
+use super::part_batches::Entries;
 use super::verify::Inventory;
 use crate::exit::Error;
 
@@ -41,6 +42,17 @@ impl Destination {
         self.prefix.as_ref().map_or(0, String::len)
     }
 
+    pub fn database(&self, of_backup: Database) -> Database {
+        self.to_database.unwrap_or(of_backup)
+    }
+
+    pub fn rename(&self, mut entries: Entries) -> Entries {
+        for entry in &mut entries {
+            entry.key = self.key(std::mem::take(&mut entry.key));
+        }
+        entries
+    }
+
     /// The stored key in the cluster for a stored key of the backup.
     pub fn key(&self, stored: Bytes) -> Bytes {
         if self.is_in_place() {
@@ -48,7 +60,7 @@ impl Destination {
         }
         let (database, key) = split_stored_key(&stored);
         let prefix = self.prefix.as_deref().unwrap_or_default();
-        self.to_database.unwrap_or(database).stored_key([prefix.as_bytes(), key].concat().into())
+        self.database(database).stored_key([prefix.as_bytes(), key].concat().into())
     }
 
     /// Refuses names that could collide, or are too long.

@@ -15,6 +15,9 @@ use crate::cluster_clock;
 use crate::connection::target::{json, refused};
 use crate::exit::Error;
 
+/// Holds a journal with only a checkpoint.
+const JOURNAL_BYTES: u64 = 512;
+
 async fn restore_check(
     node: &NodeConnection,
     database: Database,
@@ -63,16 +66,22 @@ pub(super) enum ExistingKeys {
     Replaced,
 }
 
-/// Checks whether the backup fits. If not, checks again without the keys that exist and are left.
+/// Checks whether the backup fits beside the new `journals`. If not, checks again without the keys that exist and are left.
 pub(super) async fn check_backup(
     node: &NodeConnection,
     directory: &BackupDirectory,
     inventory: &Inventory,
     destination: &Destination,
     existing: ExistingKeys,
+    journals: &[Bytes],
 ) -> anyhow::Result<CheckedNeeds> {
+    let with_journals = |mut needs: ImportNeeds| {
+        journals.iter().for_each(|key| needs.add(&(&key[..], [JOURNAL_BYTES; 2])));
+        needs
+    };
     if destination.keeps_slots() {
-        let (with_all_keys, reserved) = check_limits(node, inventory.needs.clone()).await?;
+        let (with_all_keys, reserved) =
+            check_limits(node, with_journals(inventory.needs.clone())).await?;
         if with_all_keys.shortage.is_none()
             || existing == ExistingKeys::Replaced
             || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
@@ -107,5 +116,5 @@ pub(super) async fn check_backup(
             needs.add_absent_keys(keys, exist).await?;
         }
     }
-    check_limits(node, needs).await
+    check_limits(node, with_journals(needs)).await
 }

@@ -23,6 +23,14 @@ pub(super) const SORT_LIMITS: SortLimits = SortLimits { run_bytes: 16 << 20, run
 /// Entries of one database and one form.
 pub(super) type Entries = Vec<ExportedEntry>;
 
+/// The entries of one request, or one `ExportedForm::Tree`.
+#[derive(Default)]
+pub(super) struct TickedBatch {
+    pub entries: Entries,
+    /// Of each entry. Within a part, a pass and a `request_kind`, they ascend.
+    pub ticks: Vec<u64>,
+}
+
 /// Lists, sets, sorted sets and streams belong to the second pass, because their elements often name other keys.
 #[derive(Clone, Copy)]
 pub(super) enum RestorePass {
@@ -39,7 +47,7 @@ pub(super) struct HeldBatches {
     pub bytes: usize,
 }
 
-fn is_of_second_pass(entry: &EntryRef<'_>) -> bool {
+pub(super) fn is_of_second_pass(entry: &EntryRef<'_>) -> bool {
     use CollectionType::{List, Set, SortedSet, Stream};
     let of = entry.collection().map(|value| value.collection_type());
     matches!(of, Some(List | Set | SortedSet | Stream))
@@ -52,8 +60,9 @@ pub(super) struct PartBatches {
     clock: ExportClock,
     /// Read, and in no batch yet.
     next: Option<ExportedEntry>,
+    next_tick: u64,
     /// By `request_kind`.
-    ready: BTreeMap<(Database, bool), Entries>,
+    ready: BTreeMap<(Database, bool), TickedBatch>,
     /// Waits for `next_tree`, so that the requests in flight are counted first.
     error: Option<io::Error>,
     is_done: bool,
@@ -105,6 +114,7 @@ impl PartBatches {
             decoder: EntryDecoder::new(hash_seed),
             clock,
             next: None,
+            next_tick: 0,
             ready: BTreeMap::new(),
             error: None,
             is_done: false,
@@ -118,22 +128,23 @@ impl PartBatches {
     }
 
     /// `None` before a value that needs several requests, after an error, and at the end.
-    pub fn next_batch(&mut self) -> Option<Entries> {
+    pub fn next_batch(&mut self) -> Option<TickedBatch> {
         if self.ready.is_empty() && self.error.is_none() {
             self.error = self.read_batch().err();
         }
-        self.ready.pop_first().map(|(_, entries)| entries)
+        self.ready.pop_first().map(|(_, batch)| batch)
     }
 
     /// The `ExportedForm::Tree` at which `next_batch` has stopped, unless it has expired.
-    pub async fn next_tree(&mut self) -> Result<Option<ExportedEntry>, Error> {
+    pub async fn next_tree(&mut self) -> Result<Option<TickedBatch>, Error> {
         self.error.take().map_or(Ok(()), Err).map_err(temporary_error)?;
         while self.decoder.needs_pages() && !self.is_done {
             self.read_record().map_err(temporary_error)?;
             // The value may have gigabytes, and the connections must answer pings meanwhile.
             tokio::task::yield_now().await;
         }
-        Ok(self.next.take_if(|entry| is_tree(entry)))
+        let tree = self.next.take_if(|entry| is_tree(entry));
+        Ok(tree.map(|entry| TickedBatch { entries: vec![entry], ticks: vec![self.next_tick] }))
     }
 
     fn read_batch(&mut self) -> io::Result<()> {
@@ -145,16 +156,19 @@ impl PartBatches {
             bytes += self.next.as_ref().map_or(0, |entry| entry.key.len() + entry.value.data.len());
             let fits = count == 0 || bytes <= BATCH.bytes_max;
             let Some(entry) = self.next.take_if(|entry| fits && !is_tree(entry)) else { break };
-            self.ready.entry(request_kind(&entry)).or_default().push(entry);
+            let batch = self.ready.entry(request_kind(&entry)).or_default();
+            batch.entries.push(entry);
+            batch.ticks.push(self.next_tick);
         }
         Ok(())
     }
 
     fn read_record(&mut self) -> io::Result<()> {
-        let Some((_, record)) = self.records.next().transpose()? else {
+        let Some((tick, record)) = self.records.next().transpose()? else {
             self.is_done = true;
             return Ok(());
         };
+        self.next_tick = tick;
         let entry = self.decoder.push(record).map_err(io::Error::other)?;
         let now_ms = self.clock.log_time_at(cluster_clock::now_ms());
         let alive = entry.filter(|entry| entry.view().is_alive(now_ms));

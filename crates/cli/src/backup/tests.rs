@@ -224,7 +224,7 @@ async fn a_part_streams_in_eviction_order_without_locks_and_expired_keys() {
         let scanner = directory.scan(part).await.unwrap();
         let pass = RestorePass::First { held_bytes_max: 0 };
         let (mut batches, _) = PartBatches::sort(scanner, pass, limits, temp_dir).await.unwrap();
-        let restored = Vec::from_iter(std::iter::from_fn(|| batches.next_batch()));
+        let restored = Vec::from_iter(std::iter::from_fn(|| Some(batches.next_batch()?.entries)));
         assert!(batches.next_tree().await.unwrap().is_none() && batches.is_done());
         assert!(restored.len() == 2 && restored.concat() == expected, "{limits:?}");
     }

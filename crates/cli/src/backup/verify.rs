@@ -18,6 +18,7 @@ use raftcache_storage::snapshot::files;
 use super::changes::{Changes, Replayed, RestoreTime, check_logs, replay};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
+use super::part_batches::is_of_second_pass;
 use super::store::Location;
 use crate::cluster_clock;
 use crate::exit::{Error, after_output};
@@ -41,6 +42,8 @@ pub struct Inventory {
     /// The databases of the keys that a restore would write, and the longest of these keys.
     pub databases: BTreeSet<Database>,
     pub longest_key_bytes: usize,
+    /// The databases with keys of the second pass.
+    pub queue_databases: BTreeSet<Database>,
     /// The code of each library of functions.
     pub libraries: Vec<Bytes>,
 }
@@ -109,6 +112,7 @@ impl Inventory {
     fn add_restored(&mut self, entry: &EntryRef<'_>) {
         let (database, key) = split_stored_key(entry.key());
         self.databases.insert(database);
+        self.queue_databases.extend(is_of_second_pass(entry).then_some(database));
         self.longest_key_bytes = self.longest_key_bytes.max(key.len());
         let stream = entry.collection().and_then(|collection| collection.stream());
         if stream.is_some_and(|stream| !stream.collection().side().is_empty()) {

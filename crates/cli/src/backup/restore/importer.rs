@@ -1,6 +1,7 @@
 //! Sends the keys and libraries of a backup to one node, and changes to another when that one fails.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::iter::from_fn;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,16 +17,20 @@ use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::database::client_key;
+use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, ValueKind};
 use tonic::{Code, Request, Status};
 
+use super::checkpoint::{Checkpoints, EarlierWrite, Position};
 use super::journal::queue_value;
 use super::present_keys::PresentKeys;
 use super::totals::Restored;
 use crate::backup::connections::{Connections, NodeConnection, REFUSALS, describe};
 use crate::backup::destination::Destination;
 use crate::backup::directory::{BackupDirectory, BackupPart};
-use crate::backup::part_batches::{Entries, PartBatches, RestorePass, SORT_LIMITS, request_kind};
+use crate::backup::part_batches::{
+    Entries, PartBatches, RestorePass, SORT_LIMITS, TickedBatch, request_kind,
+};
 use crate::cluster_clock;
 use crate::connection::target::denial;
 use crate::existing_keys::KeyAction;
@@ -113,6 +118,7 @@ pub(super) struct Importer<'a, 'p> {
     pub mode: ImportMode,
     pub destination: &'a Destination,
     pub present_keys: PresentKeys,
+    pub checkpoints: &'a mut Checkpoints,
     pub progress: Progress<'p>,
     pub restored: Restored,
 }
@@ -141,14 +147,14 @@ impl Importer<'_, '_> {
             let (batches, held) = sort(part, pass).await.with_context(|| self.stopped())?;
             held_bytes_max -= held.as_ref().map_or(0, |held| held.bytes);
             later.push(held);
-            Box::pin(self.import_part(batches, false, left)).await?;
+            Box::pin(self.import_part(batches, left)).await?;
         }
-        for (part, held) in parts.iter().zip(later) {
+        for (at, (part, held)) in parts.iter().zip(later).enumerate() {
             let batches = match held {
                 Some(held) => held.batches,
                 None => sort(part, RestorePass::Second).await.with_context(|| self.stopped())?.0,
             };
-            Box::pin(self.import_part(batches, true, 1)).await?;
+            Box::pin(self.import_queues(batches, at)).await?;
         }
         Ok(())
     }
@@ -161,7 +167,7 @@ impl Importer<'_, '_> {
         restored.differences = report.finish()?;
         restored.has_recorded |= restored.merged > 0 && !is_dry_run;
         // The journal's own shard may be closed.
-        if restored.has_differences() && !mode.reaches_closed {
+        if restored.has_differences() && !mode.reaches_closed && !is_dry_run {
             if restored.refused > 0 {
                 written_queues.give_up();
             }
@@ -218,32 +224,102 @@ impl Importer<'_, '_> {
         }
     }
 
-    /// Imports all batches in their order. `parts_left` is for the progress bar.
+    /// Imports the first pass of a part in its order. `parts_left` is for the progress bar.
     async fn import_part(
         &mut self,
         mut batches: PartBatches,
-        has_queues: bool,
         parts_left: usize,
     ) -> anyhow::Result<()> {
+        let destination = self.destination;
         while !batches.is_done() {
-            let next = std::iter::from_fn(|| batches.next_batch());
-            for _ in self.import(next, None, has_queues, parts_left).await? {
-                self.restored.lose("the shard found a collection damaged".to_owned());
-            }
-            if let Some(entry) = batches.next_tree().await.with_context(|| self.stopped())?
-                && let Some(entry) = self.prepare(vec![entry], has_queues).await?.pop()
-            {
-                self.import_pieces(&entry, parts_left).await?;
+            let next = from_fn(|| Some(destination.rename(batches.next_batch()?.entries)));
+            self.import_batches(next, false, parts_left).await?;
+            if let Some(tree) = batches.next_tree().await.with_context(|| self.stopped())? {
+                self.import_tree(destination.rename(tree.entries), None, parts_left).await?;
             }
         }
         Ok(())
     }
 
-    /// Gives the entries their new names, and returns those that are to be sent.
-    async fn prepare(&mut self, mut entries: Entries, has_queues: bool) -> anyhow::Result<Entries> {
-        for entry in &mut entries {
-            entry.key = self.destination.key(std::mem::take(&mut entry.key));
+    /// Imports the second pass of the part with this index, in steps of one tree or of the requests in flight.
+    async fn import_queues(&mut self, mut batches: PartBatches, part: usize) -> anyhow::Result<()> {
+        loop {
+            let mut step = Vec::from_iter(from_fn(|| batches.next_batch()).take(IN_FLIGHT_MAX));
+            let is_tree = step.is_empty();
+            if is_tree {
+                step.extend(batches.next_tree().await.with_context(|| self.stopped())?);
+            }
+            if step.is_empty() && batches.is_done() {
+                return Ok(());
+            }
+            let (unwritten, mut ends, mut unsent) = (self.unwritten(), BTreeMap::new(), Vec::new());
+            for batch in step {
+                unsent.push(self.without_sent(batch, part, &mut ends).await?);
+            }
+            if is_tree {
+                self.import_tree(unsent.concat(), Some(&ends), 1).await?;
+            } else {
+                self.begin_step(&ends).await?;
+                self.import_batches(unsent.into_iter(), true, 1).await?;
+            }
+            let has_gap = self.unwritten() > unwritten;
+            let ended = self.checkpoints.end_step(&ends, has_gap).await;
+            ended.with_context(|| self.stopped() + ", run it again")?;
         }
+    }
+
+    fn unwritten(&self) -> u64 {
+        self.restored.differences.different + self.restored.refused
+    }
+
+    async fn begin_step(&mut self, ends: &BTreeMap<Database, Position>) -> anyhow::Result<()> {
+        let begun = self.checkpoints.begin_step(ends).await;
+        begun.with_context(|| self.stopped() + ", run it again")
+    }
+
+    /// Renames the entries, and counts those that an interrupted restore has sent. Adds the last position to `ends`.
+    async fn without_sent(
+        &mut self,
+        TickedBatch { entries, ticks }: TickedBatch,
+        part: usize,
+        ends: &mut BTreeMap<Database, Position>,
+    ) -> anyhow::Result<Entries> {
+        let (mut certain, mut possible, mut unsent) = (Vec::new(), Vec::new(), Vec::new());
+        for (entry, tick) in self.destination.rename(entries).into_iter().zip(ticks) {
+            let database = Database::of(&entry.key);
+            ends.insert(database, (part, tick));
+            match self.checkpoints.earlier_write(database, (part, tick)) {
+                None => unsent.push(entry),
+                // No worker has reached it since its shard was lost.
+                _ if self.present_keys.closed_slots.contains(slot_of(&entry.key)) => {
+                    unsent.push(entry)
+                }
+                Some(EarlierWrite::Certain) => certain.push(entry),
+                Some(EarlierWrite::Possible) => possible.push(entry),
+            }
+        }
+        for (sent, write) in [(certain, EarlierWrite::Certain), (possible, EarlierWrite::Possible)]
+        {
+            let settled = self.present_keys.settle_sent(&sent, write, &mut self.restored).await;
+            settled.with_context(|| self.stopped() + ", run it again")?;
+        }
+        Ok(unsent)
+    }
+
+    async fn import_batches(
+        &mut self,
+        batches: impl Iterator<Item = Entries>,
+        has_queues: bool,
+        parts_left: usize,
+    ) -> anyhow::Result<()> {
+        for _ in self.import(batches, None, has_queues, parts_left).await? {
+            self.restored.lose("the shard found a collection damaged".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns the entries that are to be sent.
+    async fn prepare(&mut self, entries: Entries, has_queues: bool) -> anyhow::Result<Entries> {
         if self.present_keys.is_dry_run {
             return self.settle(entries).await;
         }
@@ -287,17 +363,25 @@ impl Importer<'_, '_> {
         Ok(Vec::new())
     }
 
-    /// Sends the pieces that the shard asks for, until the key is counted.
-    async fn import_pieces(
+    /// Sends the pieces that the shard asks for, until the key is counted. A queue has the `ends` of its step.
+    async fn import_tree(
         &mut self,
-        entry: &ExportedEntry,
+        entries: Entries,
+        ends: Option<&BTreeMap<Database, Position>>,
         parts_left: usize,
     ) -> anyhow::Result<()> {
+        let Some(entry) = &self.prepare(entries, ends.is_some()).await?.pop() else {
+            return Ok(());
+        };
         let ExportedForm::Tree(tree) = &entry.form else { unreachable!("`next_tree` gave it") };
         let (mut pieces, mut needed) = (PieceSource::new(tree.clone()), Some(0));
         while let Some(number) = needed.take() {
             match pieces.piece(number) {
                 Ok(piece) => {
+                    // The key arrives with its last piece.
+                    if let Some(ends) = ends.filter(|_| pieces.is_done()) {
+                        self.begin_step(ends).await?;
+                    }
                     let batch = std::iter::once(vec![entry.with_piece(piece)]);
                     needed = self.import(batch, Some(entry), false, parts_left).await?.pop();
                 }

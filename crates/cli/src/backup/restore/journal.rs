@@ -9,6 +9,8 @@
 //! ?                       the key has had its old elements, or may have
 //! unwritten RUN           that run has left the key; it counts while the field `*` has the same value
 //! ```
+//!
+//! The field `checkpoint` belongs to the module of that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,7 @@ pub(super) const UNKNOWN_VALUE: &str = "?";
 const WRITTEN_MAX: usize = 10_000;
 const FIELDS_PER_CALL: usize = 128;
 /// For so long, a merge that finds its record is taken as a repetition. A later one may undo another mistake.
-const REPETITION_MS_MAX: u64 = 24 * 3_600 * 1_000;
+pub(super) const REPETITION_MS_MAX: u64 = 24 * 3_600 * 1_000;
 const RECORD: &str = "
 for at = 2, #ARGV, 2 do
   local old = redis.call('hget', KEYS[1], ARGV[at])

@@ -2,8 +2,10 @@
 //! have any number of shards.
 //!
 //! The `importer` writes each key only if it is absent. It passes the others to `present_keys`, which compares them, and
-//! with `--merge` hands them to the `merger`. The `journal` keeps a repeated merge from adding elements twice.
+//! with `--merge` hands them to the `merger`. The `journal` keeps a repeated merge from adding elements twice, and a
+//! `checkpoint` does that for an interrupted restore.
 
+mod checkpoint;
 mod importer;
 mod journal;
 mod merger;
@@ -17,6 +19,7 @@ use raftcache_admin_model::ImportCheck;
 use raftcache_client::pb;
 use raftcache_core::types::SlotSet;
 
+use self::checkpoint::Checkpoints;
 pub(super) use self::importer::request_in;
 use self::importer::{ImportMode, Importer, accepts_restore};
 use self::journal::WrittenQueues;
@@ -96,7 +99,8 @@ pub async fn run_restore(
             );
         }
         let connections = writable_cluster(target).await?;
-        return Box::pin(restore(target, connections, directory, args, progress)).await;
+        let work = Box::pin(restore(target, connections, directory, args, progress));
+        return unless_interrupted(work).await;
     };
     // First, because "10m ago" counts from the cluster's time.
     let connections = writable_cluster(target).await?;
@@ -146,14 +150,15 @@ async fn restore(
     };
     let inventory = Inventory::verify(&directory, &mut progress).await?;
     destination.check(&inventory)?;
-    let node = connections.first(&connections.all_addrs(), accepts_restore).await;
-    let node =
-        node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
+    let checkpoints = read_checkpoints(target, &directory, &inventory, &present_keys, &args);
+    let mut checkpoints = Box::pin(checkpoints).await?;
+    let node = restoring_node(&connections).await?;
     let plan = SettingsPlan::new(&connections, &directory, &args.settings).await?;
     if let Some(plan) = &plan {
         plan.before_keys(&connections, &node, args.allow_eviction).await?;
     }
-    let (before, reserved) = Box::pin(check_room(&node, &directory, &inventory, &args)).await?;
+    let (before, reserved) =
+        Box::pin(check_room(&node, &directory, &inventory, &mut checkpoints, &args)).await?;
     if !dry_run {
         // Without `--settings`, the first change to the cluster. Every check comes before it.
         let raise = target.request(pb::VersionsRaiseRequest { above: inventory.version.0 });
@@ -167,6 +172,7 @@ async fn restore(
         mode: ImportMode { replace, reaches_closed: !closed.is_empty() },
         destination,
         present_keys,
+        checkpoints: &mut checkpoints,
         progress,
         restored: Restored { until_unix_ms, dry_run, locks, ..Restored::default() },
     };
@@ -181,8 +187,33 @@ async fn restore(
     }
     let mut restored = importer.finish().await?;
     restored.expired = inventory.counts.keys.saturating_sub(restored.done());
-    let is_complete = conclude(&connections, &mut restored, &before, plan, closed, &args).await?;
+    restored.evicted = count_evicted(&connections, &before, &closed, &args).await?;
+    let is_complete =
+        Box::pin(conclude(&connections, &mut restored, checkpoints, plan, closed, &args)).await?;
     after_output(target.show(&restored, Restored::text), is_complete && !restored.has_differences())
+}
+
+async fn restoring_node(connections: &Connections<'_>) -> Result<NodeConnection, Error> {
+    let node = connections.first(&connections.all_addrs(), accepts_restore).await;
+    node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))
+}
+
+async fn read_checkpoints(
+    target: &Target,
+    directory: &BackupDirectory,
+    inventory: &Inventory,
+    present_keys: &PresentKeys,
+    args: &RestoreArgs,
+) -> anyhow::Result<Checkpoints> {
+    let RestoreArgs { filter, destination, replace, .. } = args;
+    let flags = format!("{filter:?} {destination:?} {replace}");
+    // No worker reaches a closed shard.
+    let databases = inventory.queue_databases.iter().filter(|_| !args.closed_only);
+    let databases = databases.map(|database| destination.database(*database)).collect();
+    let is_writing = !args.dry_run && args.merge.is_none();
+    let closed_slots = &present_keys.closed_slots;
+    Checkpoints::read(target, directory.manifest(), &flags, databases, closed_slots, is_writing)
+        .await
 }
 
 /// Refuses keys that do not fit. Returns the cluster's state, and the bytes of each slot if they must be reserved.
@@ -190,6 +221,7 @@ async fn check_room(
     node: &NodeConnection,
     directory: &BackupDirectory,
     inventory: &Inventory,
+    checkpoints: &mut Checkpoints,
     args: &RestoreArgs,
 ) -> anyhow::Result<fit::CheckedNeeds> {
     let existing = match args.merge {
@@ -197,49 +229,76 @@ async fn check_room(
         None if args.replace => ExistingKeys::Replaced,
         None => ExistingKeys::Left,
     };
-    let (before, reserved) = match args.allow_eviction {
-        true => (fit::check(node, Vec::new()).await?, None),
-        false => fit::check_backup(node, directory, inventory, &args.destination, existing).await?,
-    };
-    if !args.allow_eviction {
-        inventory.check_collections(before.collection_bytes_max)?;
+    if args.allow_eviction {
+        let before = fit::check(node, Vec::new()).await?;
+        return fit::refuse_shortage(&before).map(|()| (before, None));
     }
+    let (destination, journals) = (&args.destination, checkpoints.new_keys());
+    let (mut before, mut reserved) =
+        fit::check_backup(node, directory, inventory, destination, existing, &journals).await?;
+    if before.shortage.is_some() && !journals.is_empty() {
+        (before, reserved) =
+            fit::check_backup(node, directory, inventory, destination, existing, &[]).await?;
+        if before.shortage.is_none() {
+            checkpoints.stop_writing("the keys leave no room for it");
+        }
+    }
+    inventory.check_collections(before.collection_bytes_max)?;
     fit::refuse_shortage(&before)?;
     Ok((before, reserved))
 }
 
-/// Counts the evictions, restores the remaining settings, and opens the closed shards. Returns whether nothing was lost.
+async fn count_evicted(
+    connections: &Connections<'_>,
+    before: &ImportCheck,
+    closed: &ClosedShards,
+    args: &RestoreArgs,
+) -> anyhow::Result<u64> {
+    if args.dry_run {
+        return Ok(0);
+    }
+    let check = async |node: NodeConnection, _| {
+        fit::check(&node, Vec::new()).await.map_err(|error| error.to_string())
+    };
+    let after = connections.first(&connections.all_addrs(), check).await.map_err(|problems| {
+        Error::Unavailable(format!(
+            "all keys were sent, but no node says whether any was evicted ({problems})"
+        ))
+    })?;
+    let mut evicted = after.usage.evicted_since(&before.usage);
+    evicted.retain(|shard, _| !args.closed_only || closed.contains(*shard));
+    Ok(evicted.into_values().sum())
+}
+
+/// Removes the checkpoints, restores the remaining settings, and opens the closed shards. Returns whether nothing was lost.
 async fn conclude(
     connections: &Connections<'_>,
     restored: &mut Restored,
-    before: &ImportCheck,
+    mut checkpoints: Checkpoints,
     plan: Option<SettingsPlan>,
     closed: ClosedShards,
     args: &RestoreArgs,
 ) -> anyhow::Result<bool> {
-    if !args.dry_run {
-        let check = async |node: NodeConnection, _| {
-            fit::check(&node, Vec::new()).await.map_err(|error| error.to_string())
-        };
-        let after =
-            connections.first(&connections.all_addrs(), check).await.map_err(|problems| {
-                Error::Unavailable(format!(
-                    "all keys were sent, but no node says whether any was evicted ({problems})"
-                ))
-            })?;
-        let mut evicted = after.usage.evicted_since(&before.usage);
-        evicted.retain(|shard, _| !args.closed_only || closed.contains(*shard));
-        restored.evicted = evicted.into_values().sum();
+    // Before the settings, which may change the user's rights. A merge leaves them for its own repetition.
+    if !args.dry_run && args.merge.is_none() {
+        checkpoints.remove().await.with_context(|| restored.text() + "run it again")?;
     }
-    if let Some(plan) = plan {
-        let rest = plan.after_keys(connections).await;
-        restored.settings =
-            Some(rest.with_context(|| restored.text() + "stopped at the settings")?);
+    let rest = async {
+        if let Some(plan) = plan {
+            let rest = plan.after_keys(connections).await;
+            restored.settings =
+                Some(rest.with_context(|| restored.text() + "stopped at the settings")?);
+        }
+        let is_complete = restored.is_complete(args.allow_eviction);
+        if !args.dry_run {
+            restored.opened =
+                closed.open(connections, is_complete).await.with_context(|| restored.text())?;
+        }
+        anyhow::Ok(is_complete)
+    };
+    let concluded = rest.await;
+    if concluded.is_err() {
+        checkpoints.put_back().await;
     }
-    let is_complete = restored.is_complete(args.allow_eviction);
-    if !args.dry_run {
-        restored.opened =
-            closed.open(connections, is_complete).await.with_context(|| restored.text())?;
-    }
-    Ok(is_complete)
+    concluded
 }

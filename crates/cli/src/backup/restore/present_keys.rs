@@ -7,14 +7,18 @@ use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::SlotSet;
 use raftcache_core::types::slot::slot_of;
 
+use super::checkpoint::EarlierWrite;
 use super::journal::WrittenQueues;
 use super::merger::{KeyOutcome, MergeEnd, Merger};
 use super::totals::Restored;
+use crate::backup::key_filter::JOURNAL_KEY;
 use crate::backup::part_batches::Entries;
 use crate::cluster_snapshot::library_name;
 use crate::existing_keys::saved_value::SavedValue;
 use crate::existing_keys::script_runner::{Refused, UNEXPECTED, items};
-use crate::existing_keys::{DifferenceReport, KeyAction, KeyComparer, KeyDifference, ValueSummary};
+use crate::existing_keys::{
+    Comparison, DifferenceReport, KeyAction, KeyComparer, KeyDifference, ValueSummary,
+};
 use crate::redis_server::connection::command;
 
 /// The keys of one merge, which holds their shards meanwhile.
@@ -29,6 +33,11 @@ pub(super) struct PresentKeys {
     pub merge: Option<MergeEnd>,
     pub replace: bool,
     pub is_dry_run: bool,
+}
+
+fn absent_key(entry: &ExportedEntry, why: &str) -> anyhow::Result<KeyDifference> {
+    let saved = SavedValue::decode(entry)?.summary();
+    Ok(KeyDifference::new(&entry.key, saved, ValueSummary::ABSENT, why.to_owned()))
 }
 
 impl PresentKeys {
@@ -69,6 +78,38 @@ impl PresentKeys {
         Ok(Vec::new())
     }
 
+    /// Counts queues that an interrupted restore has sent, and writes none.
+    pub async fn settle_sent(
+        &mut self,
+        entries: &[ExportedEntry],
+        write: EarlierWrite,
+        restored: &mut Restored,
+    ) -> anyhow::Result<()> {
+        for (entry, found) in entries.iter().zip(self.comparer.compare(entries).await?) {
+            self.written_queues.add(entry)?;
+            let mut key = match found {
+                Comparison::Equal => {
+                    restored.present += 1;
+                    self.written_queues.note_present(entry, true);
+                    continue;
+                }
+                Comparison::Absent => absent_key(entry, "")?,
+                Comparison::Different(key) => *key,
+            };
+            match write {
+                EarlierWrite::Certain => key.action = KeyAction::RestoredEarlier,
+                EarlierWrite::Possible => {
+                    key.why = format!(
+                        "an interrupted restore may have written it; if no worker has taken its elements, delete {JOURNAL_KEY} and choose only this key with --match"
+                    );
+                    self.written_queues.note_retry(entry);
+                }
+            }
+            self.count(entry, &key, restored)?;
+        }
+        Ok(())
+    }
+
     pub fn list_absent(
         &mut self,
         entries: Entries,
@@ -77,9 +118,7 @@ impl PresentKeys {
         restored: &mut Restored,
     ) -> anyhow::Result<()> {
         for entry in entries {
-            let saved = SavedValue::decode(&entry)?.summary();
-            let mut key =
-                KeyDifference::new(&entry.key, saved, ValueSummary::ABSENT, why.to_owned());
+            let mut key = absent_key(&entry, why)?;
             key.action = action;
             self.list(&entry, key, restored)?;
         }
@@ -95,6 +134,15 @@ impl PresentKeys {
         if self.is_dry_run && self.replace && key.action == KeyAction::Left && !key.is_lock() {
             key.action = KeyAction::Replaced;
         }
+        self.count(entry, &key, restored)
+    }
+
+    fn count(
+        &mut self,
+        entry: &ExportedEntry,
+        key: &KeyDifference,
+        restored: &mut Restored,
+    ) -> anyhow::Result<()> {
         match key.action {
             KeyAction::Written => restored.written += 1,
             KeyAction::Replaced => restored.replaced += 1,
@@ -105,7 +153,7 @@ impl PresentKeys {
                 self.written_queues.note_present(entry, false);
             }
         }
-        self.report.add(&key)
+        self.report.add(key)
     }
 
     /// Compares a library with the cluster's of its name, and counts it. Returns false if there is none.
