@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use raftcache_client::CallReply;
-use raftcache_core::rdb::{EncodedValue, LoadedValue};
+use raftcache_core::rdb::{EncodedValue, LoadedValue, RdbClock};
 use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::double::parse_double;
@@ -27,7 +27,7 @@ pub(crate) use self::report::{
 };
 use self::saved_value::{PAGE_BYTES, SavedElement, SavedValue};
 use self::script_runner::{Refused, ScriptRunner, UNEXPECTED, items};
-use self::value_comparer::{ComparedValue, ONLY_IN_SOURCE, ValueComparer, named};
+use self::value_comparer::{ComparedValue, ONLY_IN_SOURCE, ValueComparer, conflict, named};
 use crate::cluster_clock;
 use crate::connection::target::Target;
 use crate::redis_server::connection::command;
@@ -35,7 +35,7 @@ use crate::redis_server::connection::command;
 /// A key may expire this much earlier than its saved copy, and still be equal.
 const TTL_TOLERANCE_MS: u64 = 2_000;
 /// The keys of one `PROBE`, which holds their shards meanwhile.
-const PROBE_KEYS_MAX: usize = 128;
+const PROBE_KEYS_MAX: usize = 512;
 const PROBE_KEY_BYTES_MAX: usize = 32 << 10;
 /// A larger value is read in pages.
 const DUMP_BYTES_MAX: u64 = 64 << 10;
@@ -113,16 +113,26 @@ impl LiveKey {
 pub(crate) struct KeyComparer {
     pub scripts: ScriptRunner,
     has_exact_ttls: bool,
+    finds_conflicts: bool,
 }
 
 impl KeyComparer {
     pub fn new(target: &Target) -> Self {
-        KeyComparer { scripts: ScriptRunner::new(target), has_exact_ttls: false }
+        KeyComparer {
+            scripts: ScriptRunner::new(target),
+            has_exact_ttls: false,
+            finds_conflicts: false,
+        }
     }
 
     /// A later deadline differs too, because the entries are newer than the cluster's keys.
     pub fn with_exact_ttls(self) -> Self {
         KeyComparer { has_exact_ttls: true, ..self }
+    }
+
+    /// Whether to look for the conflicts of a merge in the small values, which then need no further request.
+    pub fn with_conflicts(self, finds_conflicts: bool) -> Self {
+        KeyComparer { finds_conflicts, ..self }
     }
 
     /// One result for each entry. An entry has its whole value.
@@ -146,7 +156,9 @@ impl KeyComparer {
                     Err(refused) => {
                         for entry in entries {
                             let (live, why) = (ValueSummary::UNKNOWN, unreadable(&refused));
-                            all.push(different(entry, &SavedValue::decode(entry)?, live, why));
+                            let saved = SavedValue::decode(entry)?.summary();
+                            let key = KeyDifference::new(&entry.key, saved, live, why);
+                            all.push(Comparison::Different(Box::new(key)));
                         }
                     }
                 }
@@ -186,7 +198,16 @@ impl KeyComparer {
             Ok(why) => why.or_else(|| live.early_expiry(entry.expire_at_ms)),
             Err(refused) => Some(unreadable(&refused)),
         };
-        Ok(why.map_or(Comparison::Equal, |why| different(entry, &saved, live.summary, why)))
+        let Some(why) = why else { return Ok(Comparison::Equal) };
+        let mut key = KeyDifference::new(&entry.key, saved.summary(), live.summary, why);
+        if self.finds_conflicts
+            && let Some((old, payload)) = saved.collection().zip(live.payload)
+            && let Ok(LoadedValue::Collection(new)) = load(&payload, saved.clock())
+        {
+            key.conflict = conflict(old, new.view(), saved.clock().log_time_ms);
+            key.is_conflict_known = true;
+        }
+        Ok(Comparison::Different(Box::new(key)))
     }
 
     /// Returns the first difference.
@@ -346,11 +367,15 @@ fn first_probe(entries: &[ExportedEntry]) -> &[ExportedEntry] {
     &entries[..fitting.count().max(1)]
 }
 
+fn load(payload: &[u8], clock: RdbClock) -> Result<LoadedValue<'_>, Refused> {
+    EncodedValue::unmeasured(payload, RequestLimits::CEILING.value_bytes)
+        .and_then(|encoded| encoded.load(0, clock))
+        .map_err(|error| Refused(error.to_string()))
+}
+
 fn compare_payload(saved: &SavedValue, payload: &[u8]) -> anyhow::Result<Option<String>> {
     let clock = saved.clock();
-    let loaded = EncodedValue::unmeasured(payload, RequestLimits::CEILING.value_bytes)
-        .and_then(|encoded| encoded.load(0, clock))
-        .map_err(|error| Refused(error.to_string()))?;
+    let loaded = load(payload, clock)?;
     let comparer = ValueComparer { tolerance_ms: TTL_TOLERANCE_MS, now_ms: clock.wall_ms };
     Ok(match (saved.collection(), &loaded) {
         (Some(saved), LoadedValue::Collection(live)) => comparer.values(
@@ -368,13 +393,4 @@ fn compare_payload(saved: &SavedValue, payload: &[u8]) -> anyhow::Result<Option<
 
 fn unreadable(refused: &Refused) -> String {
     format!("it cannot be compared: {refused}")
-}
-
-fn different(
-    entry: &ExportedEntry,
-    saved: &SavedValue,
-    live: ValueSummary,
-    why: String,
-) -> Comparison {
-    Comparison::Different(Box::new(KeyDifference::new(&entry.key, saved.summary(), live, why)))
 }

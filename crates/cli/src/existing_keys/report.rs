@@ -89,6 +89,12 @@ pub struct KeyDifference {
     pub saved: ValueSummary,
     pub cluster: ValueSummary,
     pub why: String,
+    /// Why a merge has no single meaning.
+    #[serde(skip)]
+    pub conflict: Option<String>,
+    /// The comparison has looked for one.
+    #[serde(skip)]
+    pub is_conflict_known: bool,
 }
 
 impl KeyDifference {
@@ -98,7 +104,16 @@ impl KeyDifference {
         let name = String::from_utf8(key.to_vec())
             .map_or_else(|error| KeyName::KeyBytes(error.into_bytes()), KeyName::Key);
         let (database, action) = (database.number(), KeyAction::Left);
-        KeyDifference { database, name, action, saved, cluster, why }
+        KeyDifference {
+            database,
+            name,
+            action,
+            saved,
+            cluster,
+            why,
+            conflict: None,
+            is_conflict_known: false,
+        }
     }
 
     /// Whether the cluster's key is a lock, which nothing replaces.

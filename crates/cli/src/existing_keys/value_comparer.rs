@@ -1,5 +1,7 @@
 //! Compares two values as clients see them, whatever their encodings.
 
+use std::collections::HashSet;
+
 use raftcache_core::bloom::{self, BloomFilter, FilterChain, FilterLink};
 use raftcache_core::collection::{
     CollectionRef, GroupRef, HashRef, LiveHash, RecordsRef, StreamId, StreamRef,
@@ -146,6 +148,34 @@ impl ValueComparer {
 pub(crate) fn named(what: &str, name: &[u8]) -> String {
     let (shown, rest) = name.split_at(name.len().min(NAME_BYTES_MAX));
     format!("{what} \"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
+}
+
+pub(crate) fn shared(element: &[u8]) -> String {
+    format!("both sides have the {}", named("element", element))
+}
+
+/// Why a merge of two lists, hashes or sorted sets has no single meaning. Needs memory for the cluster's side.
+pub(super) fn conflict(
+    source: CollectionRef<'_>,
+    cluster: CollectionRef<'_>,
+    now_ms: u64,
+) -> Option<String> {
+    if let Some((source, cluster)) = source.list().zip(cluster.list()) {
+        let live: HashSet<&[u8]> = cluster.iter().collect();
+        return source.iter().find(|element| live.contains(element)).map(shared);
+    }
+    if let Some((source, cluster)) = source.hash().zip(cluster.hash()) {
+        let (source, cluster) = (source.live_at(now_ms), cluster.live_at(now_ms));
+        let (field, _) = cluster
+            .iter()
+            .find(|&(field, value)| source.get(field).is_some_and(|old| old != value))?;
+        return Some(format!("{} has another value", named("field", field)));
+    }
+    let (source, cluster) = (source.sorted_set()?, cluster.sorted_set()?);
+    let (member, _) = cluster
+        .iter()
+        .find(|&(member, score)| source.score(member).is_some_and(|old| old != score))?;
+    Some(format!("{} has another score", named("member", member)))
 }
 
 pub(super) fn unequal<T: PartialEq + std::fmt::Display>(

@@ -7,7 +7,6 @@ use std::collections::HashSet;
 
 use anyhow::ensure;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use raftcache_client::CallReply;
 use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::{CollectionType, Database};
@@ -20,7 +19,7 @@ use super::journal::{
 use crate::backup::key_filter::JOURNAL_KEY;
 use crate::existing_keys::saved_value::SavedValue;
 use crate::existing_keys::script_runner::{Refused, UNEXPECTED, items};
-use crate::existing_keys::value_comparer::named;
+use crate::existing_keys::value_comparer::shared;
 use crate::existing_keys::{Comparison, KeyAction, KeyComparer, KeyDifference, ValueSummary};
 use crate::redis_server::connection::command;
 
@@ -28,8 +27,6 @@ use crate::redis_server::connection::command;
 const READ_ELEMENTS: usize = 2_048;
 /// Old elements whose hashes are held at once, in 4.5 MiB. The cluster's list is read once for so many.
 const HASHED_ELEMENTS: usize = 450_000;
-/// Keys whose conflicts are looked for at once.
-const CHECKS_MAX: usize = 16;
 
 /// Adds a page to each key after the journal. Returns an empty text for each, or else why it has not.
 const ADD_PAGES: &str = "
@@ -46,25 +43,34 @@ local function add_elements(key, kind, verb, first, last)
     if failure(reply) then return reply.err end
   end
 end
-local function add_page(key, first, last, field, before, after, kind, verb, deadline)
-  if (redis.call('hget', journal, field) or '') ~= before then return 'another restore is merging it' end
-  local ttl = redis.call('pttl', key)
-  local problem = failure(redis.pcall('hset', journal, field, after))
-  if problem or last < first then return problem end
-  problem = add_elements(key, kind, verb, first, last)
+local function add_page(key, first, last, field, before, _, kind, verb, deadline)
+  if last < first then return end
+  local is_new = deadline ~= '0' and redis.call('pttl', key) == -2
+  local problem = add_elements(key, kind, verb, first, last)
   if problem then
     if before == '' then redis.call('hdel', journal, field) else redis.call('hset', journal, field, before) end
     return problem
   end
   if deadline == '0' then return failure(redis.pcall('persist', key)) end
-  if ttl == -2 then return failure(redis.pcall('pexpireat', key, deadline)) end
+  if is_new then return failure(redis.pcall('pexpireat', key, deadline)) end
   return failure(redis.pcall('pexpireat', key, deadline, 'gt'))
 end
-local problems, at = {}, 2
-for i = 2, #KEYS do
-  local last = at + 6 + tonumber(ARGV[at + 6])
-  problems[i - 1] = add_page(KEYS[i], at + 7, last, unpack(ARGV, at, at + 5)) or ''
-  at = last + 1
+local starts, fields, records, problems = {2}, {}, {}, {}
+for i = 1, #KEYS - 1 do
+  fields[i], starts[i + 1] = ARGV[starts[i]], starts[i] + 7 + tonumber(ARGV[starts[i] + 6])
+end
+for i, found in ipairs(redis.call('hmget', journal, unpack(fields))) do
+  if (found or '') == ARGV[starts[i] + 1] then
+    local count = #records
+    records[count + 1], records[count + 2] = fields[i], ARGV[starts[i] + 2]
+  else
+    problems[i] = 'another restore is merging it'
+  end
+end
+if #records > 0 then redis.call('hset', journal, unpack(records)) end
+for i = 1, #fields do
+  local at = starts[i]
+  problems[i] = problems[i] or add_page(KEYS[i + 1], at + 7, starts[i + 1] - 1, unpack(ARGV, at, at + 5)) or ''
 end
 return problems";
 
@@ -175,19 +181,9 @@ impl Merger<'_> {
                 }
             };
         let (gap, mut begun) = (records.pop().flatten(), Vec::new());
-        let mut checks = Vec::new();
-        for (merge, recorded) in merges.iter_mut().zip(records) {
+        for (mut merge, recorded) in merges.into_iter().zip(records) {
             merge.recorded = recorded.unwrap_or_default();
-        }
-        for merges in merges.chunks_mut(CHECKS_MAX) {
-            let mut running = Vec::new();
-            for merge in merges {
-                running.push(self.begin(merge, gap.as_deref()));
-            }
-            checks.extend(join_all(running).await);
-        }
-        for (mut merge, check) in merges.into_iter().zip(checks) {
-            match Refused::split(check)? {
+            match Refused::split(self.begin(&mut merge, gap.as_deref()).await)? {
                 Ok(true) if self.is_dry_run => merge.finish(true),
                 Ok(true) => begun.push(merge),
                 Ok(false) => {}
@@ -237,6 +233,7 @@ impl Merger<'_> {
         let KeyOutcome::Listed(key) = &*merge.outcome else { return Ok(true) };
         let conflict = match of {
             _ if key.cluster.kind != key.saved.kind => return Ok(false),
+            _ if key.is_conflict_known => key.conflict.clone(),
             Some(CollectionType::List) => self.shared_element(merge, key.cluster.size).await?,
             Some(CollectionType::Set) => None,
             _ => self.comparer.compare_elements(&merge.entry.key, &merge.saved, true).await?,
@@ -263,10 +260,7 @@ impl Merger<'_> {
                     if let CallReply::Value(element) = reply
                         && old.contains(&xxh3_64(element))
                     {
-                        return Ok(Some(format!(
-                            "both sides have the {}",
-                            named("element", element)
-                        )));
+                        return Ok(Some(shared(element)));
                     }
                 }
                 start += if found.is_empty() { live_len as usize } else { found.len() };

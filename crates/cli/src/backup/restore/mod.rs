@@ -140,7 +140,7 @@ async fn restore(
     let directory = directory.filtered(filter);
     let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
     let present_keys = PresentKeys {
-        comparer: KeyComparer::new(target),
+        comparer: KeyComparer::new(target).with_conflicts(merge.is_some()),
         report: DifferenceReport::new(&args.differences, "backup")?,
         written_queues: WrittenQueues::default(),
         closed_slots,

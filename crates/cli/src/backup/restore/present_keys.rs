@@ -21,8 +21,8 @@ use crate::existing_keys::{
 };
 use crate::redis_server::connection::command;
 
-/// The keys of one merge, which holds their shards meanwhile.
-const MERGED_KEYS_MAX: usize = 128;
+/// The keys of one merge, which holds their shards meanwhile. A commit over shards costs as much as hundreds of keys.
+const MERGED_KEYS_MAX: usize = 512;
 
 pub(super) struct PresentKeys {
     pub comparer: KeyComparer,
