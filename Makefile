@@ -384,8 +384,8 @@ bench-long: ## Like bench-compare, for the disk, tail latency, failover, many ke
 
 # Each runs the script of its name: bench-watch-cost is benches/watch_cost.py.
 SCRIPT_BENCHES := bench-beyond-memory bench-collection-costs bench-compression-cost bench-cross-shard bench-follower-lag \
-  bench-hot-key-detection bench-hot-key-strategies bench-kill-leader bench-large-requests bench-miss-ratios bench-scripts \
-  bench-security bench-watch-cost
+  bench-hot-key-detection bench-hot-key-strategies bench-idle-day bench-kill-leader bench-large-requests bench-miss-ratios \
+  bench-scripts bench-security bench-watch-cost
 IMAGE_BENCHES := bench-greedy-requests bench-memory-limit
 COMPARE_BENCHES := bench-large-values bench-locks bench-overload bench-protocols-beside
 SHAPE_BENCHES := bench-gathering bench-more-nodes
@@ -398,6 +398,7 @@ bench-cross-shard: ## Measure requests over several shards, and kill their coord
 bench-follower-lag: ## Measure the lag of a follower cluster
 bench-hot-key-detection: ## Time the detection of a hot key
 bench-hot-key-strategies: ## Measure the gain of each strategy for hot keys
+bench-idle-day: ## Time the restore, check and pruning of an idle day in S3
 bench-kill-leader: ## Time the failover after a kill of the controller's leader
 bench-large-requests: ## Measure small requests beside large ones
 bench-miss-ratios: ## Count the misses of each eviction policy on traces: BENCH_FLAGS=FILE
