@@ -42,7 +42,8 @@ fn only_the_command_with_the_lock_fails() {
             let command = command.replace('K', lock);
             let lines = format!("mset b 1 c 1; {command}; del c d; incr b; get a; {last}");
             let [one, two] = numbers([1, 2]);
-            let expected = [RespValue::OK, wrong_type(), one, two, RespValue::text("old")];
+            let ok = if is_script { RespValue::Status("OK".into()) } else { RespValue::OK };
+            let expected = [ok, wrong_type(), one, two, RespValue::text("old")];
             assert_eq!(replies(&setup, &lines, is_script)[..5], expected, "{lines}");
         }
     }
