@@ -34,8 +34,11 @@ fn listed(cluster: &ProcessCluster, action: &str) -> String {
 }
 
 async fn backed_up(commands: &str) -> (ProcessCluster, String) {
-    let cluster =
-        ProcessCluster::start(Shape { nodes: 1, shards: 3, ..Shape::new("memory") }).await;
+    backed_up_from(3, commands).await
+}
+
+async fn backed_up_from(shards: u16, commands: &str) -> (ProcessCluster, String) {
+    let cluster = ProcessCluster::start(Shape { nodes: 1, shards, ..Shape::new("memory") }).await;
     run(&cluster, commands).await;
     let backup = cluster.dir.path().join("backup").to_str().unwrap().to_owned();
     raftcache(&cluster, 0, &["backup", "create", &backup]);
@@ -216,7 +219,8 @@ async fn a_killed_restore_is_repeated_without_the_queues_that_workers_have_empti
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_record_of_a_restore_neither_stays_nor_takes_the_place_of_a_key() {
     let _turn = half_a_turn().await;
-    let (cluster, backup) = backed_up("RPUSH a 1\nRPUSH b 1\nSADD c 1").await;
+    // Shards would divide the limit in entries.
+    let (cluster, backup) = backed_up_from(1, "RPUSH a 1\nRPUSH b 1\nSADD c 1").await;
     for entries in ["100", "3"] {
         run(&cluster, "FLUSHALL").await;
         raftcache(&cluster, 0, &["eviction", "set", "noeviction", "--entries", entries]);
