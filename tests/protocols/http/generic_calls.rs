@@ -37,7 +37,7 @@ async fn redis_commands_run_over_http_and_grpc() {
     acknowledged_pops_never_fill_the_shard(&node).await;
     grpc_replies_can_be_decoded_at_any_depth(&node).await;
     collections_have_the_shapes_of_resp3(&node.http).await;
-    a_partial_write_is_unknown(&node).await;
+    a_lock_refuses_a_whole_command(&node).await;
     node.stop().await;
 }
 
@@ -215,8 +215,8 @@ async fn grpc_replies_can_be_decoded_at_any_depth(node: &OneNode) {
     assert!(matches!(&kind, Kind::Error(text) if text.contains("nested deeper")), "{kind:?}");
 }
 
-/// INV-5.
-async fn a_partial_write_is_unknown(node: &OneNode) {
+/// INV-9.
+async fn a_lock_refuses_a_whole_command(node: &OneNode) {
     let lock = pb::LockRequest {
         key_form: Some(pb::lock_request::KeyForm::Key("lock".to_owned())),
         owner: Bytes::from("me"),
@@ -226,6 +226,6 @@ async fn a_partial_write_is_unknown(node: &OneNode) {
     node.grpc.clone().lock(lock).await.unwrap();
     let alone = reply(&node.http, json!(["SET", "lock", "v"])).await;
     assert!(alone["error"].as_str().unwrap().starts_with("WRONGTYPE"), "{alone}");
-    post(&node.http, json!(["MSET", "free", "v", "lock", "v"])).await.is(504, "lost");
-    assert_eq!(reply(&node.http, json!(["GET", "free"])).await, json!({ "value": "v" }));
+    assert_eq!(reply(&node.http, json!(["MSET", "free", "v", "lock", "v"])).await, alone);
+    assert_eq!(reply(&node.http, json!(["EXISTS", "free"])).await, json!({ "integer": 0 }));
 }
