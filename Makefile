@@ -343,6 +343,11 @@ bench-shapes: ## Measure pipelines, transactions and job queues beside Valkey
 	@$(SERVER)
 	exec tests/libraries/python.sh -m benches.compare.shapes --binary "$$binary" $(BENCH_FLAGS)
 
+.PHONY: bench-rivals
+bench-rivals: ## Measure durable writes beside ZooKeeper, etcd and Valkey, or beside another build: benches/README.md
+	@$(SERVER)
+	exec python3 -B -m benches.compare.rivals --binary "$$binary" $(BENCH_FLAGS)
+
 .PHONY: bench-web
 bench-web: ## Measure a web request on a network of 1 ms, and the costliest reads, beside Valkey; wants haproxy
 	@$(SERVER)

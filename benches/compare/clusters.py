@@ -32,6 +32,11 @@ def version(program):
     return re.search(r"\d+\.\d+\.\d+", machine.output(program, "--version"))[0]
 
 
+def series(page: str, name: str) -> dict[str, float]:
+    """The values of a metric by the text of their labels."""
+    return {labels: float(value) for labels, value in re.findall(rf"^{name}(?:{{(.*)}})? (\S+)$", page, re.M)}
+
+
 class Cluster:
     """A subclass has a `name`, and the methods `command`, `ready`, `target` and `describe`."""
 
@@ -169,10 +174,26 @@ class Raftcache(Cluster):
     def has_gathered_leaders(self) -> bool:
         return sum(self.metric(self.entry, "raftcache_shard_leader").values()) == self.shards
 
+    def master(self) -> int:
+        """Waits until exactly one node is the master. Needs `has_sentinels`."""
+        def masters() -> list[int]:
+            return [node for node, port in enumerate(self.ports["resp_sentinel"]) if resp(port, "ROLE")[0] == "master"]
+
+        self.wait(lambda: len(masters()) == 1)
+        return masters()[0]
+
+    def master_leads(self) -> bool:
+        return bool(self.led()[self.master()])
+
+    def slot_layout(self) -> str:
+        table = json.loads(http(self.ports["http"][self.entry], "/status"))["table"]
+        return str(table.get("slot_layout", {}).get("state", "not gathered"))
+
+    def metrics_page(self, node: int) -> str:
+        return http(self.ports["http"][node], "/metrics")
+
     def metric(self, node, name):
-        """Values by the text of their labels."""
-        found = re.findall(rf"^{name}(?:{{(.*)}})? (\S+)$", http(self.ports["http"][node], "/metrics"), re.M)
-        return {labels: float(value) for labels, value in found}
+        return series(self.metrics_page(node), name)
 
     def target(self, via):
         return ["--via", via, "--addr", addresses(self.ports["resp" if "resp" in via else "http" if via == "http" else "grpc"])]
@@ -202,11 +223,12 @@ class Raftcache(Cluster):
 class Etcd(Cluster):
     name = "etcd"
 
-    def __init__(self, parent):
+    def __init__(self, parent, link=direct):
         machine.require("etcd")
         super().__init__(parent)
         self.ports = machine.free_ports(3)
-        self.peers = [f"http://127.0.0.1:{port}" for port in machine.free_ports(3)]
+        self.peer_ports = machine.free_ports(3)
+        self.peers = [f"http://127.0.0.1:{link(port)}" for port in self.peer_ports]
 
     def command(self, node):
         client, peer = f"http://127.0.0.1:{self.ports[node]}", self.peers[node]
@@ -214,7 +236,7 @@ class Etcd(Cluster):
             "etcd", "--name", f"e{node}", "--data-dir", f"data{node}",
             "--logger", "zap", "--log-level", "error", "--quota-backend-bytes", 8 * 2**30,
             "--listen-client-urls", client, "--advertise-client-urls", client,
-            "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+            "--listen-peer-urls", f"http://127.0.0.1:{self.peer_ports[node]}", "--initial-advertise-peer-urls", peer,
             "--initial-cluster", ",".join(f"e{i}={url}" for i, url in enumerate(self.peers)),
         ]
 

@@ -7,13 +7,16 @@ use std::time::Duration;
 use crate::Result;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub const VALUE_BYTES_MAX: usize = 1_000_000;
 const BUFFER_BYTES: usize = 64 << 10;
 
-#[derive(Clone, Copy)]
-pub struct Server {
-    pub port: u16,
-    /// `WAIT 1` follows each request that writes, in the same pipeline.
-    pub waits: bool,
+/// Connects to a loopback port, with a buffer for the replies.
+pub fn dial(port: u16) -> Result<BufReader<TcpStream>> {
+    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    Ok(BufReader::with_capacity(BUFFER_BYTES, stream))
 }
 
 /// Commands that are sent together.
@@ -21,31 +24,31 @@ pub struct Server {
 pub struct Request {
     encoded: String,
     /// The required start of each reply.
-    expected: Vec<&'static str>,
+    expected: Vec<String>,
     pub writes: bool,
 }
 
 impl Request {
-    pub fn command(mut self, arguments: &[&str], expected: &'static str) -> Self {
+    pub fn command(mut self, arguments: &[&str], expected: &str) -> Self {
         self.encoded += &format!("*{}\r\n", arguments.len());
         for argument in arguments {
             self.encoded += &format!("${}\r\n{argument}\r\n", argument.len());
         }
-        self.expected.push(expected);
+        self.expected.push(expected.to_owned());
         self
     }
 
     /// Adds a command whose arguments are separated by spaces.
-    pub fn read(self, line: &str, expected: &'static str) -> Self {
+    pub fn read(self, line: &str, expected: &str) -> Self {
         self.command(&line.split(' ').collect::<Vec<_>>(), expected)
     }
 
     /// Like `read`, for a command that `WAIT` must follow.
-    pub fn write(self, line: &str, expected: &'static str) -> Self {
+    pub fn write(self, line: &str, expected: &str) -> Self {
         Self { writes: true, ..self.read(line, expected) }
     }
 
-    pub fn multi(self, lines: &[String], expected: &'static str) -> Self {
+    pub fn multi(self, lines: &[String], expected: &str) -> Self {
         let opened = self.read("MULTI", "+OK");
         lines.iter().fold(opened, |it, line| it.write(line, "+QUEUED")).write("EXEC", expected)
     }
@@ -58,13 +61,9 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn open(server: Server) -> Result<Self> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, server.port))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
-        Ok(Self { stream, waits: server.waits, buffer: Vec::new() })
+    /// With `waits`, `WAIT 1` follows each request that writes, in the same pipeline.
+    pub fn open(port: u16, waits: bool) -> Result<Self> {
+        Ok(Self { stream: dial(port)?, waits, buffer: Vec::new() })
     }
 
     /// Returns the last command's reply, still encoded. An error at any depth of any reply fails.
@@ -107,7 +106,10 @@ impl Connection {
                 [b'+' | b':', ..] | b"$-1" | b"*-1" => {}
                 [b'*', count @ ..] => remaining += str::from_utf8(count)?.parse::<usize>()?,
                 [b'$', length @ ..] => {
-                    let length = usize::from(str::from_utf8(length)?.parse::<u16>()?);
+                    let length = str::from_utf8(length)?.parse::<usize>()?;
+                    if length > VALUE_BYTES_MAX {
+                        return Err(format!("a reply has a string of {length} bytes").into());
+                    }
                     let body = self.buffer.len();
                     self.buffer.resize(body + length + 2, 0);
                     self.stream.read_exact(&mut self.buffer[body..])?;

@@ -7,8 +7,6 @@ use crate::connection::{Connection, Request, strings};
 pub const KEYS: usize = 200;
 /// The hashes of `Work::HashReads`. A spam filter reads about so many for one mail.
 pub const HASHES: usize = 1_200;
-const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
-const VALUE_REPLY: &str = "$64\r\n0123456789abcdef";
 
 const COUNT: &str = "
     local count = redis.call('INCR', KEYS[1])
@@ -43,7 +41,7 @@ pub struct Shape {
 }
 
 /// Makes the requests of one operation, which are sent in turn. The number selects the keys.
-pub type Encode = fn(&Scripts, usize) -> Vec<Request>;
+pub type Encode = fn(&Inputs, usize) -> Vec<Request>;
 
 #[derive(Clone, Copy)]
 pub enum Work {
@@ -55,7 +53,7 @@ pub enum Work {
     HashReads,
 }
 
-pub const ALL: [Shape; 16] = [
+pub const ALL: [Shape; 18] = [
     fixed("scripts", "50 one-key scripts in a pipeline", 1, scripts),
     fixed("queue-scripts", "50 queue scripts in a pipeline", 1, queue_scripts),
     fixed("scripts-gets", "10 scripts among 90 `GET`s", 1, scripts_among_gets),
@@ -70,8 +68,10 @@ pub const ALL: [Shape; 16] = [
     shape("scan", "`SCAN` without `COUNT`, 200 keys", 1, Work::Scan),
     shape("hgets", "`MULTI` of 1,200 `HGET`s", 1, Work::HashReads),
     fixed("web", "20 `GET`s and 2 `SET`s, one after the other", 3, web),
-    fixed("set", "one `SET`", 8, |_, number| pipeline(number, 1, set)),
-    fixed("get", "one `GET`", 8, |_, number| pipeline(number, 1, get)),
+    fixed("set", "one `SET`", 8, |inputs, key| vec![set(inputs, Request::default(), key)]),
+    fixed("get", "one `GET`", 8, |inputs, key| vec![get(inputs, Request::default(), key)]),
+    fixed("own-set", "one `SET` of a client's own keys", 50, own_sets::<1>),
+    fixed("sets", "16 `SET`s in a pipeline", 50, own_sets::<16>),
 ];
 
 const fn shape(name: &'static str, title: &'static str, clients: usize, work: Work) -> Shape {
@@ -85,36 +85,42 @@ const fn fixed(name: &'static str, title: &'static str, clients: usize, encode: 
 impl Shape {
     pub fn writes(&self) -> bool {
         match self.work {
-            Work::Fixed(encode) => encode(&Scripts::default(), 0).iter().any(|it| it.writes),
+            Work::Fixed(encode) => encode(&Inputs::default(), 0).iter().any(|it| it.writes),
             Work::Watch | Work::Pops => true,
             Work::Scan | Work::HashReads => false,
         }
     }
 }
 
-/// The start of each script's `EVALSHA` command.
+/// The value that requests write, the reply that returns it, and the start of each script's `EVALSHA` command.
 #[derive(Default)]
-pub struct Scripts {
+pub struct Inputs {
+    value: String,
+    value_reply: String,
     count: String,
     add: String,
     take: String,
     finish: String,
 }
 
-/// Writes the keys, and loads the scripts.
-pub fn prepare(connection: &mut Connection) -> Result<Scripts> {
-    connection.send(&(0..KEYS).fold(Request::default(), set))?;
+/// Writes the keys, and loads the inputs.
+pub fn prepare(connection: &mut Connection, value: &str) -> Result<Inputs> {
     let mut load = |source: &str, keys: &str| -> Result<String> {
         let request = Request::default().command(&["SCRIPT", "LOAD", source], "$40");
         let digest = strings(connection.send(&request)?).next().ok_or("no digest")?;
         Ok(format!("EVALSHA {digest} {keys}"))
     };
-    Ok(Scripts {
+    let inputs = Inputs {
+        value: value.to_owned(),
+        value_reply: format!("${}\r\n{value}", value.len()),
         count: load(COUNT, "1")?,
         add: load(ADD, QUEUE_KEYS)?,
         take: load(TAKE, QUEUE_KEYS)?,
         finish: load(FINISH, QUEUE_KEYS)?,
-    })
+    };
+    connection
+        .send(&(0..KEYS).fold(Request::default(), |request, key| set(&inputs, request, key)))?;
+    Ok(inputs)
 }
 
 /// One request of `length` items. Each gets another key number.
@@ -122,68 +128,74 @@ fn pipeline(number: usize, length: usize, add: impl Fn(Request, usize) -> Reques
     vec![(number * length..(number + 1) * length).fold(Request::default(), add)]
 }
 
-fn set(request: Request, key: usize) -> Request {
-    request.write(&format!("SET key:{} {VALUE}", key % KEYS), "+OK")
+fn set(inputs: &Inputs, request: Request, key: usize) -> Request {
+    request.write(&format!("SET key:{} {}", key % KEYS, inputs.value), "+OK")
 }
 
-fn get(request: Request, key: usize) -> Request {
-    request.read(&format!("GET key:{}", key % KEYS), VALUE_REPLY)
+fn get(inputs: &Inputs, request: Request, key: usize) -> Request {
+    request.read(&format!("GET key:{}", key % KEYS), &inputs.value_reply)
 }
 
-fn count(scripts: &Scripts, request: Request, key: usize) -> Request {
-    request.write(&format!("{} counter:{key}", scripts.count), ":")
+fn count(inputs: &Inputs, request: Request, key: usize) -> Request {
+    request.write(&format!("{} counter:{key}", inputs.count), ":")
 }
 
-fn add_job(scripts: &Scripts, request: Request) -> Request {
-    request.write(&format!("{} {VALUE}", scripts.add), ":")
+fn add_job(inputs: &Inputs, request: Request) -> Request {
+    request.write(&format!("{} {}", inputs.add, inputs.value), ":")
 }
 
-fn scripts(scripts: &Scripts, number: usize) -> Vec<Request> {
-    pipeline(number, 50, |request, key| count(scripts, request, key))
+fn scripts(inputs: &Inputs, number: usize) -> Vec<Request> {
+    pipeline(number, 50, |request, key| count(inputs, request, key))
 }
 
-fn queue_scripts(scripts: &Scripts, number: usize) -> Vec<Request> {
-    pipeline(number, 50, |request, _| add_job(scripts, request))
+fn queue_scripts(inputs: &Inputs, number: usize) -> Vec<Request> {
+    pipeline(number, 50, |request, _| add_job(inputs, request))
 }
 
-fn scripts_among_gets(scripts: &Scripts, number: usize) -> Vec<Request> {
+fn scripts_among_gets(inputs: &Inputs, number: usize) -> Vec<Request> {
     pipeline(number, 100, |request, key| match key % 10 {
-        5 => count(scripts, request, key),
-        _ => get(request, key),
+        5 => count(inputs, request, key),
+        _ => get(inputs, request, key),
     })
 }
 
-fn multis(_: &Scripts, number: usize) -> Vec<Request> {
+fn multis(_: &Inputs, number: usize) -> Vec<Request> {
     pipeline(number, 25, |request, key| {
         request.multi(&[format!("INCR counter:{key}"), format!("EXPIRE counter:{key} 60")], "*2")
     })
 }
 
-fn large_sets(_: &Scripts, number: usize) -> Vec<Request> {
+fn own_sets<const LENGTH: usize>(inputs: &Inputs, number: usize) -> Vec<Request> {
+    pipeline(number, LENGTH, |request, key| {
+        request.write(&format!("SET own:{key} {}", inputs.value), "+OK")
+    })
+}
+
+fn large_sets(_: &Inputs, number: usize) -> Vec<Request> {
     let value = "x".repeat(10_000);
     pipeline(number, 100, |request, key| {
         request.write(&format!("SET large:{} {value}", key % KEYS), "+OK")
     })
 }
 
-fn hset_expire(_: &Scripts, number: usize) -> Vec<Request> {
+fn hset_expire(inputs: &Inputs, number: usize) -> Vec<Request> {
     pipeline(number, 50, |request, key| {
         request
-            .write(&format!("HSET session:{key} data {VALUE}"), ":")
+            .write(&format!("HSET session:{key} data {}", inputs.value), ":")
             .write(&format!("EXPIRE session:{key} 60"), ":1")
     })
 }
 
-fn gets_hincrby(_: &Scripts, number: usize) -> Vec<Request> {
+fn gets_hincrby(inputs: &Inputs, number: usize) -> Vec<Request> {
     pipeline(number, 10, |request, key| match key % 10 {
         9 => request.write(&format!("HINCRBY stats:{number} views 1"), ":"),
-        _ => get(request, key),
+        _ => get(inputs, request, key),
     })
 }
 
-fn multi(_: &Scripts, number: usize) -> Vec<Request> {
+fn multi(inputs: &Inputs, number: usize) -> Vec<Request> {
     let writes = [
-        format!("HSET job:{number} data {VALUE}"),
+        format!("HSET job:{number} data {}", inputs.value),
         format!("EXPIRE job:{number} 60"),
         format!("ZADD scheduled {number} {number}"),
         format!("LPUSH queue {number}"),
@@ -191,19 +203,19 @@ fn multi(_: &Scripts, number: usize) -> Vec<Request> {
     vec![Request::default().multi(&writes, "*4")]
 }
 
-fn web(_: &Scripts, number: usize) -> Vec<Request> {
+fn web(inputs: &Inputs, number: usize) -> Vec<Request> {
     let command = |key: usize| match key % 11 {
-        10 => set(Request::default(), key),
-        _ => get(Request::default(), key),
+        10 => set(inputs, Request::default(), key),
+        _ => get(inputs, Request::default(), key),
     };
     (number * 22..(number + 1) * 22).map(command).collect()
 }
 
 /// Each client adds a job before it takes one, so no list is empty when a script pops it.
-fn job(scripts: &Scripts, _: usize) -> Vec<Request> {
+fn job(inputs: &Inputs, _: usize) -> Vec<Request> {
     vec![
-        add_job(scripts, Request::default()),
-        Request::default().write(&scripts.take, VALUE_REPLY),
-        Request::default().write(&scripts.finish, ":1"),
+        add_job(inputs, Request::default()),
+        Request::default().write(&inputs.take, &inputs.value_reply),
+        Request::default().write(&inputs.finish, ":1"),
     ]
 }

@@ -7,38 +7,62 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::connection::{Connection, Request, Server, TIMEOUT, strings};
+use crate::connection::{Connection, Request, TIMEOUT, strings};
 use crate::shapes::{self, HASHES, KEYS, Shape, Work};
 use crate::{Result, or_exit};
 
 /// A client repeats this many operations, each with other keys.
-const VARIANTS: usize = 16;
+const VARIANTS_MAX: usize = 16;
+/// Larger values have fewer variants, so that the encoded requests and the server's data stay small.
+const VARIANT_VALUES_BYTES: usize = 16 << 10;
 const WAITERS: usize = 50;
 const LISTS: [&str; 4] = ["queue:critical", "queue:high", "queue:default", "queue:low"];
 
-pub fn run(shape: &Shape, server: Server, length: Duration) -> Result {
-    let mut control = Connection::open(server)?;
-    let scripts = shapes::prepare(&mut control)?;
-    let clients = 0..shape.clients;
+pub struct Load {
+    /// The clients take these loopback ports in turn. Not empty.
+    pub ports: Vec<u16>,
+    /// The measured time. A warm-up of a fifth precedes it.
+    pub length: Duration,
+    pub clients: usize,
+    pub value: String,
+    /// See [`Connection::open`].
+    pub waits: bool,
+}
+
+impl Load {
+    pub fn port(&self, client: usize) -> u16 {
+        self.ports[client % self.ports.len()]
+    }
+
+    fn connect(&self, client: usize) -> Result<Connection> {
+        Connection::open(self.port(client), self.waits)
+    }
+}
+
+pub fn run(shape: &Shape, load: &Load) -> Result {
+    let mut control = load.connect(0)?;
+    let inputs = shapes::prepare(&mut control, &load.value)?;
+    let clients = 0..load.clients;
     match shape.work {
         Work::Fixed(encode) => {
+            let count = (VARIANT_VALUES_BYTES / load.value.len().max(1)).clamp(1, VARIANTS_MAX);
             let variants =
-                |client| (0..VARIANTS).map(|it| encode(&scripts, client * VARIANTS + it)).collect();
-            measure(server, length, clients.map(variants).map(repeat))?;
+                |client| (0..count).map(|it| encode(&inputs, client * count + it)).collect();
+            measure(load, clients.map(variants).map(repeat))?;
         }
         Work::Scan => {
-            measure(server, length, clients.map(|_| scan))?;
+            measure(load, clients.map(|_| scan))?;
         }
         Work::Watch => {
             control.send(&Request::default().write("SET balance 0", "+OK"))?;
-            let commits = measure(server, length, clients.map(|_| increment))?;
+            let commits = measure(load, clients.map(|_| increment))?;
             let balance = balance(&mut control)?;
             if balance != commits {
                 return Err(format!("{commits} increments left a balance of {balance}").into());
             }
         }
-        Work::Pops => pops(shape, server, length, &mut control)?,
-        Work::HashReads => hash_reads(shape, server, length, &mut control)?,
+        Work::Pops => pops(load, &mut control)?,
+        Work::HashReads => hash_reads(load, &mut control)?,
     }
     Ok(())
 }
@@ -50,18 +74,28 @@ fn pause(message: &str) -> Result {
 }
 
 /// A client makes one attempt a call, and says whether it counts. Returns the count, with the warm-up.
-fn measure<F>(server: Server, length: Duration, clients: impl Iterator<Item = F>) -> Result<u32>
+fn measure<F>(load: &Load, clients: impl Iterator<Item = F>) -> Result<u32>
 where
     F: FnMut(&mut Connection) -> Result<bool> + Send + 'static,
 {
-    let connected = clients.map(|client| Ok((client, Connection::open(server)?)));
-    let connected = connected.collect::<Result<Vec<_>>>()?;
+    let connected = clients.enumerate().map(|(number, mut client)| {
+        let mut connection = load.connect(number)?;
+        Ok(move || client(&mut connection).map(u32::from))
+    });
+    run_loops(load.length, connected.collect::<Result<_>>()?)
+}
+
+/// Repeats each step on its own thread. A step returns the operations that it completed. Returns their sum.
+pub fn run_loops<F>(length: Duration, steps: Vec<F>) -> Result<u32>
+where
+    F: FnMut() -> Result<u32> + Send + 'static,
+{
     pause("ready")?;
     let warm = Instant::now() + length / 5;
     let mut threads = Vec::new();
-    for (mut client, mut connection) in connected {
+    for mut step in steps {
         threads.push(thread::spawn(move || {
-            let mut attempt = || or_exit(client(&mut connection));
+            let mut attempt = || or_exit(step());
             let warm_up = count_until(warm, &mut attempt);
             // Each client times its own whole operations, so slow ones cause no rounding error.
             let start = Instant::now();
@@ -80,10 +114,10 @@ where
     Ok(total)
 }
 
-fn count_until(end: Instant, attempt: &mut impl FnMut() -> bool) -> u32 {
-    let mut count = u32::from(attempt());
+fn count_until(end: Instant, attempt: &mut impl FnMut() -> u32) -> u32 {
+    let mut count = attempt();
     while Instant::now() < end {
-        count += u32::from(attempt());
+        count += attempt();
     }
     count
 }
@@ -117,11 +151,11 @@ fn scan(connection: &mut Connection) -> Result<bool> {
 }
 
 /// Reads one field of each hash, in one transaction.
-fn hash_reads(shape: &Shape, server: Server, length: Duration, control: &mut Connection) -> Result {
+fn hash_reads(load: &Load, control: &mut Connection) -> Result {
     let fill = |request: Request, key| request.write(&format!("HSET token:{key} count 1"), ":");
     control.send(&(0..HASHES).fold(Request::default(), fill))?;
     let read = |request: Request, key| request.read(&format!("HGET token:{key} count"), "+QUEUED");
-    let clients = (0..shape.clients).map(|_| {
+    let clients = (0..load.clients).map(|_| {
         let opened = Request::default().read("MULTI", "+OK");
         let request = (0..HASHES).fold(opened, read).read("EXEC", "*");
         move |connection: &mut Connection| {
@@ -131,7 +165,7 @@ fn hash_reads(shape: &Shape, server: Server, length: Duration, control: &mut Con
             Ok(true)
         }
     });
-    measure(server, length, clients)?;
+    measure(load, clients)?;
     Ok(())
 }
 
@@ -149,12 +183,11 @@ fn increment(connection: &mut Connection) -> Result<bool> {
 }
 
 /// A client pushes its number, and goes on once a waiter has popped it. So the lists never fill.
-fn pops(shape: &Shape, server: Server, length: Duration, control: &mut Connection) -> Result {
-    let (senders, receivers): (Vec<_>, Vec<_>) =
-        (0..shape.clients).map(|_| sync_channel(1)).unzip();
+fn pops(load: &Load, control: &mut Connection) -> Result {
+    let (senders, receivers): (Vec<_>, Vec<_>) = (0..load.clients).map(|_| sync_channel(1)).unzip();
     let mut waiters = Vec::new();
-    for _ in 0..WAITERS {
-        let connection = Connection::open(server)?;
+    for waiter in 0..WAITERS {
+        let connection = load.connect(waiter)?;
         let senders = senders.clone();
         waiters.push(thread::spawn(move || or_exit(pop_until_stopped(connection, &senders))));
     }
@@ -167,7 +200,7 @@ fn pops(shape: &Shape, server: Server, length: Duration, control: &mut Connectio
             Ok(true)
         }
     });
-    measure(server, length, clients)?;
+    measure(load, clients)?;
     let stop = format!("LPUSH {}{}", LISTS[0], " stop".repeat(WAITERS));
     control.send(&Request::default().write(&stop, ":"))?;
     waiters.into_iter().try_for_each(|waiter| waiter.join().map_err(|_| "a waiter panicked".into()))

@@ -48,22 +48,9 @@ def _shape(bench: Bench, name: str) -> Shape:
     return workloads.shapes(workloads.build(bench.options.data_dir))[name]
 
 
-def _master(cluster: Raftcache) -> int:
-    """Waits until exactly one node is the master."""
-    def masters() -> list[int]:
-        return [node for node, port in enumerate(cluster.ports["resp_sentinel"]) if resp(port, "ROLE")[0] == "master"]
-
-    cluster.wait(lambda: len(masters()) == 1)
-    return masters()[0]
-
-
-def _master_leads(cluster: Raftcache) -> bool:
-    return bool(cluster.led()[_master(cluster)])
-
-
 def _kill_master(cluster: Raftcache, balancer: Haproxy) -> None:
     """Starts it again once the others take writes."""
-    node = _master(cluster)
+    node = cluster.master()
     cluster.stop(node, signal.SIGKILL)
     balancer.wait(lambda: resp(balancer.port, "SET after-the-kill 1"))
     cluster.restart(node)
@@ -76,13 +63,13 @@ def _web(bench: Bench, *, has_leases: bool, kills: bool = False) -> Row:
     start = partial(bench.raftcache, durability="wal", link=link)
     cluster = start(shards="auto", reads="lease", has_sentinels=True) if has_leases else start(shards="default")
     if has_leases:
-        _master(cluster)
+        cluster.master()
     balancer = bench.start(Haproxy.to_master(cluster) if has_leases else Haproxy.spreading(directory, cluster.resp_ports()))
     ours = Side(OURS, cluster, through=link(balancer.port))
     primary = bench.start(Primary(directory, is_durable=True, link=link))
     peer = Side(VALKEY, primary, through=link(bench.start(Haproxy.spreading(directory, primary.resp_ports())).port))
     settled = time.monotonic() + SETTLE_S
-    while has_leases and not _master_leads(cluster) and time.monotonic() < settled:
+    while has_leases and not cluster.master_leads() and time.monotonic() < settled:
         shape.run(ours, 1)
     if kills:
         shape.run(ours, seconds)
@@ -90,7 +77,7 @@ def _web(bench: Bench, *, has_leases: bool, kills: bool = False) -> Row:
         # With its warm-up, a turn is a fifth longer.
         shape.run(ours, AFTER_RESTART_S / 1.2)
     row = in_turns(bench, lambda: shape.run(ours, seconds).per_second, lambda: shape.run(peer, seconds).per_second)
-    if has_leases and not _master_leads(cluster):
+    if has_leases and not cluster.master_leads():
         raise RuntimeError("the master does not lead")
     return row
 
@@ -102,9 +89,7 @@ def _on_loopback(bench: Bench, turn: Callable[[Cluster], float]) -> Row:
 
 
 def _transaction_cpu_ms(bench: Bench, cluster: Cluster) -> float:
-    used_us = _shape(bench, "hgets").run(Side("hgets", cluster), bench.options.seconds).cpu_us_per_operation
-    assert used_us
-    return used_us[0] / 1000
+    return _shape(bench, "hgets").run(Side("hgets", cluster), bench.options.seconds).costs.cpu_us / 1000
 
 
 def _expired_get_ms(bench: Bench, cluster: Cluster) -> float:

@@ -5,7 +5,6 @@ A failed request or a wrong reply ends the run with exit code 1.
 """
 
 import argparse
-import json
 import signal
 import sys
 import time
@@ -14,8 +13,8 @@ from pathlib import Path
 from statistics import median
 
 from ..clusters import Primary, Raftcache, addresses
-from ..machine import ROOT, cpu_s, describe, output
-from ..protocols import http, resp
+from ..machine import ROOT, describe, output
+from ..protocols import resp
 from . import workloads
 from .workloads import HERE, Library, Shape, Side
 
@@ -23,11 +22,6 @@ TURNS = 3
 MOVE_TIMEOUT_S = 60
 # Uses the queue's counter, and 64 slots that change. So it waits for nearly every migration.
 PROBE = "redis.call('get', KEYS[1]) for i = 1, 64 do redis.call('del', ARGV[1] .. i) end"
-
-
-def state(cluster: Raftcache) -> str:
-    table = json.loads(http(cluster.ports["http"][cluster.entry], "/status"))["table"]
-    return str(table.get("slot_layout", {}).get("state", "not gathered"))
 
 
 def load_until(job: Shape, side: Side, cluster: Raftcache, goal: str, seconds: float) -> None:
@@ -41,7 +35,7 @@ def load_until(job: Shape, side: Side, cluster: Raftcache, goal: str, seconds: f
                 raise RuntimeError(f"the slots are not {goal}: {first}")
             turn = pool.submit(job.run, side, 2)
             while not turn.done():
-                current = state(cluster)
+                current = cluster.slot_layout()
                 first.setdefault(current, time.monotonic() - began)
                 for _ in range(10):
                     sent = time.monotonic()
@@ -56,9 +50,8 @@ def load_until(job: Shape, side: Side, cluster: Raftcache, goal: str, seconds: f
 def bullmq_cost(side: Side, prefix: str) -> tuple[float, float]:
     """The servers' CPU milliseconds and the log entries of one job."""
     library = Library("BullMQ", (sys.executable, HERE / "jobs.py", "bullmq", prefix), 500)
-    before = sum(map(cpu_s, side.cluster.pids()))
-    turn = library.run(side, 1)
-    return (sum(map(cpu_s, side.cluster.pids())) - before) * 1e3 / library.jobs, turn.entries_per_operation
+    costs = library.run(side, 1).costs
+    return costs.cpu_us / 1e3, costs.entries
 
 
 def measure(job: Shape, cluster: Raftcache, primary: Primary, seconds: float) -> None:

@@ -6,13 +6,17 @@ from ..report import number
 from .workloads import Side, Turn
 
 
-def _row(cells: list[str]) -> str:
+def markdown_row(cells: list[str]) -> str:
     return f"| {' | '.join(cells)} |"
+
+
+def markdown_head(cells: list[str]) -> str:
+    return f"{markdown_row(cells)}\n{markdown_row(['---'] * len(cells))}"
 
 
 def head(ours: list[Side], peer: Side, waiting: Side) -> str:
     cells = ["shape (clients)", *(side.name for side in (*ours, peer, waiting)), "ratio to that", "entries/op", "CPU us/op"]
-    return f"{_row(cells)}\n{_row(['---'] * len(cells))}"
+    return markdown_head(cells)
 
 
 def _rate(turns: list[Turn]) -> str:
@@ -26,20 +30,18 @@ def _ratio(ours: list[Turn], peer: list[Turn]) -> str:
 
 def _cpu(sides: list[list[Turn]]) -> str:
     """That of each side's servers, then the generator's beside the last side."""
-    used = [[turn.cpu_us_per_operation for turn in turns if turn.cpu_us_per_operation] for turns in sides]
-    if not all(used):
-        return "-"
-    servers = " / ".join(number(median(us for us, _ in turns)) for turns in used)
-    return f"{servers} ({number(median(us for _, us in used[-1]))})"
+    servers = " / ".join(number(median(turn.costs.cpu_us for turn in turns)) for turns in sides)
+    generator = [turn.generator_cpu_us for turn in sides[-1] if turn.generator_cpu_us is not None]
+    return f"{servers} ({number(median(generator))})" if generator else servers
 
 
 def row(title: str, ours: list[list[Turn]], peer: list[Turn], waiting: list[Turn] | None) -> str:
-    return _row([
+    return markdown_row([
         title,
         *(f"**{_ratio(turns, peer)}** {_rate(turns)}" for turns in ours),
         _rate(peer),
         _rate(waiting) if waiting else "-",
         " / ".join(_ratio(turns, waiting) for turns in ours) if waiting else "-",
-        " / ".join(f"{median(turn.entries_per_operation for turn in turns):.2f}" for turns in ours),
+        " / ".join(f"{median(turn.costs.entries for turn in turns):.2f}" for turns in ours),
         _cpu([*ours, peer]),
     ])

@@ -6,11 +6,13 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..clusters import Cluster, Raftcache
+from ..clusters import Cluster
+from ..counters import Costs, Counters
 from ..machine import ROOT, cpu_s, output
 
 HERE = Path(__file__).resolve().parent
 LIBRARY_TIMEOUT_S = 120
+VALUE_BYTES = 64
 
 
 @dataclass(frozen=True)
@@ -21,51 +23,60 @@ class Side:
     waits: bool = False
     # The port of a proxy that the clients dial instead of the cluster's entry.
     through: int | None = None
+    # The clients of a shape take all nodes in turn.
+    is_spread: bool = False
 
     @property
     def port(self) -> int:
         return self.through or int(self.cluster.resp_ports()[self.cluster.entry])
 
-    def entries(self) -> float:
-        """The log entries that all shards have applied."""
-        if not isinstance(self.cluster, Raftcache):
-            return 0
-        return float(sum(self.cluster.metric(self.cluster.entry, "raftcache_shard_applied_index").values()))
+    @property
+    def ports(self) -> list[int]:
+        return list(self.cluster.resp_ports()) if self.is_spread else [self.port]
 
 
 @dataclass(frozen=True)
 class Turn:
     per_second: float
-    entries_per_operation: float
-    # Of all server processes, and of the load generator. Libraries have neither.
-    cpu_us_per_operation: tuple[float, float] | None = None
+    costs: Costs
+    # For one operation. Only shape_load has it.
+    generator_cpu_us: float | None = None
+
+
+def generate(command: list[object], cluster: Cluster, ports: list[int], seconds: float, clients: int, value_bytes: int) -> Turn:
+    """Runs a command of shape_load. See benches/shape_load/turn.rs for the dialogue."""
+    words = [*command, ",".join(map(str, ports)), seconds, clients, value_bytes]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(list(map(str, words)), stdin=pipe, stdout=pipe, stderr=pipe, text=True) as load:
+        assert load.stdin and load.stdout
+        if load.stdout.readline():
+            counters, load_before_s = Counters(cluster), cpu_s(load.pid)
+            print(file=load.stdin, flush=True)
+            result = load.stdout.readline()
+            used, load_s = counters.used(), cpu_s(load.pid) - load_before_s
+        _, errors = load.communicate()
+    if load.returncode:
+        raise RuntimeError(f"{cluster.name}: {errors}")
+    per_second, operations = map(float, result.split())
+    return Turn(per_second, used.per(operations), load_s * 1e6 / operations)
 
 
 @dataclass(frozen=True)
 class Shape:
-    title: str
+    work: str
     name: str
     program: Path
     has_wait: bool
+    clients: int
+    value_bytes: int = VALUE_BYTES
+
+    @property
+    def title(self) -> str:
+        return f"{self.work} ({self.clients})"
 
     def run(self, side: Side, seconds: float) -> Turn:
-        """See benches/shape_load/turn.rs for the dialogue."""
-        command = [self.program, "load", self.name, side.port, seconds, "wait" if side.waits else "plain"]
-        pipe = subprocess.PIPE
-        with subprocess.Popen(list(map(str, command)), stdin=pipe, stdout=pipe, stderr=pipe, text=True) as load:
-            assert load.stdin and load.stdout
-            if load.stdout.readline():
-                before = (side.entries(), sum(map(cpu_s, side.cluster.pids())), cpu_s(load.pid))
-                print(file=load.stdin, flush=True)
-                result = load.stdout.readline()
-                servers_s = sum(map(cpu_s, side.cluster.pids()))
-                after = (side.entries(), servers_s, cpu_s(load.pid))
-            _, errors = load.communicate()
-        if load.returncode:
-            raise RuntimeError(f"{side.name}: {errors}")
-        per_second, operations = map(float, result.split())
-        entries, servers_s, load_s = ((now - then) / operations for now, then in zip(after, before, strict=True))
-        return Turn(per_second, entries, (servers_s * 1e6, load_s * 1e6))
+        command: list[object] = [self.program, "load", self.name, "wait" if side.waits else "plain"]
+        return generate(command, side.cluster, side.ports, seconds, self.clients, self.value_bytes)
 
 
 @dataclass(frozen=True)
@@ -84,13 +95,13 @@ class Library:
     def run(self, side: Side, seconds: float) -> Turn:
         jobs = self.count(seconds)
         environment = os.environ | {"REDIS_URL": f"redis://127.0.0.1:{side.port}", "JOBS": str(jobs)}
-        before = side.entries()
+        counters = Counters(side.cluster)
         done = subprocess.run(
             self.command, env=environment, capture_output=True, text=True, timeout=LIBRARY_TIMEOUT_S + seconds, check=False,
         )
         if done.returncode or "Traceback" in done.stderr:
             raise RuntimeError(f"{side.name}: {(done.stderr or done.stdout)[-2000:]}")
-        return Turn(jobs / float(done.stdout.splitlines()[-1]), (side.entries() - before) / jobs)
+        return Turn(jobs / float(done.stdout.splitlines()[-1]), counters.used().per(jobs))
 
 
 LIBRARIES = {
@@ -111,4 +122,4 @@ def build(directory: Path) -> Path:
 
 def shapes(program: Path) -> dict[str, Shape]:
     rows = (line.split("\t") for line in output(program, "list").splitlines())
-    return {name: Shape(title, name, program, writes == "true") for name, title, writes in rows}
+    return {name: Shape(work, name, program, writes == "true", int(clients)) for name, work, clients, writes in rows}

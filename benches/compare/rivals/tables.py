@@ -1,0 +1,49 @@
+"""The results as Markdown tables."""
+
+from collections.abc import Iterator
+from statistics import median
+
+from ..report import number
+from ..shapes.table import markdown_head, markdown_row
+from .contest import Contender, Result
+from .rows import ONE
+
+
+def _ratio(ours: Contender, other: Contender) -> str:
+    ratios = [own.per_second / its.per_second for own, its in zip(ours.turns, other.turns, strict=True)]
+    return f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def _rate(contender: Contender) -> float:
+    return median(turn.per_second for turn in contender.turns)
+
+
+def ratio_cells(result: Result, *, has_targets: bool) -> dict[str, str]:
+    """By the names of their columns."""
+    row = result.row
+    has_rival = result.contenders[-1].kind is None
+    cells = {"work": row.title, "rival": row.rival.value if has_rival else "other build"}
+    for kind, pair in result.pairs.items():
+        cells[kind] = _ratio(*pair)
+        if has_targets:
+            cells[f"target of {kind}"] = row.target(kind)
+    for contender in result.contenders:
+        rate = _rate(contender)
+        latency = f" ({number(1e6 / rate)} us)" if row.clients == 1 else ""
+        cells[f"{contender.name if contender.kind else 'rival'}, op/s"] = number(rate) + latency
+    return cells
+
+
+def _settled(contender: Contender) -> str:
+    state = "the master leads" if contender.kind == ONE else "gathered"
+    return f"{state}: {contender.settled_turns} of {len(contender.turns)}"
+
+
+def costs(results: list[Result]) -> Iterator[str]:
+    yield markdown_head(["one operation of", "cluster", "CPU us", "log entries", "flushes", "peer frames", "peer messages", "turns"])
+    for result in results:
+        for contender in result.contenders:
+            medians = [median(amounts) for amounts in zip(*(turn.costs for turn in contender.turns), strict=True)]
+            cpu_us, *counts, _ = map(number, medians)
+            rest = [*counts, _settled(contender)] if contender.kind else ["-"] * (len(counts) + 1)
+            yield markdown_row([result.row.title, contender.name, cpu_us, *rest])
