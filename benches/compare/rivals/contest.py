@@ -21,7 +21,6 @@ CONNECTIONS = 6
 WARM_UP_SHARE = 0.2
 # Java compiles the hot code meanwhile.
 ZOOKEEPER_WARM_UP_TURNS = 10
-FIRST_LOAD_S = 0.3
 MASTER_LEADS_S = 15
 
 
@@ -53,6 +52,8 @@ class Contest:
         self.bench, self.options, self.program, self.row = bench, bench.options, program, row
         self.link = Network(bench, program, row.round_trip_ms).link
         self.shapes = workloads.shapes(program)
+        # Before the turns of a side. It does not count.
+        self.first_load_s = max(self.options.seconds / 3, 0.3)
 
     def measure(self) -> Result:
         """The clusters end with the context of the bench."""
@@ -65,7 +66,7 @@ class Contest:
             list(pool.map(self.bench.start, (contender.cluster for contender in result.contenders)))
         if rival:
             is_java = isinstance(rival.cluster, ZooKeeper)
-            self._load(rival, ZOOKEEPER_WARM_UP_TURNS * self.options.seconds if is_java else FIRST_LOAD_S)
+            self._load(rival, ZOOKEEPER_WARM_UP_TURNS * self.options.seconds if is_java else self.first_load_s)
         # A pair of builds takes adjacent turns.
         order = result.contenders if rival else [contender for pair in result.pairs.values() for contender in pair]
         self.bench.alternate(*((contender,) for contender in order), run=self._turn)
@@ -91,7 +92,7 @@ class Contest:
 
     def _warm_up(self, ours: Contender) -> None:
         is_gathering = ours.kind == SIX and self.row.spans_shards
-        self._load(ours, GATHER_S / (1 + WARM_UP_SHARE) if is_gathering else FIRST_LOAD_S)
+        self._load(ours, GATHER_S / (1 + WARM_UP_SHARE) if is_gathering else self.first_load_s)
         deadline = time.monotonic() + MASTER_LEADS_S
         has_master_clients = ours.kind == ONE and not isinstance(self.row.load, Calls)
         while has_master_clients and not ours.cluster.master_leads() and time.monotonic() < deadline:
@@ -123,8 +124,10 @@ class Contest:
         used = counters.used()
         # The first run of a row that reads has written the keys.
         cluster.filled_keys = KEYS
-        if report["errors"] or report["missed"] or not report["operations"]:
-            problems = {name: report[name] for name in ("operations", "errors", "missed", "error_example")}
+        if not report["operations"] and not report["errors"]:
+            raise RuntimeError(f"{cluster.name} answered nothing within {seconds:.2g} s; give more --seconds")
+        if report["errors"] or report["missed"]:
+            problems = {name: report[name] for name in ("errors", "missed", "error_example")}
             raise RuntimeError(f"{cluster.name}: {problems}")
         # The report leaves out the operations of the warm-up, which the nodes have counted.
         costs = used.per(used.client_operations or report["operations"])
