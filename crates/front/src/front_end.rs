@@ -69,6 +69,7 @@ pub struct FrontEnd {
     seconds: Vec<[OnceLock<Histogram>; 4]>,
     all_seconds: HistogramVec,
     in_flight: IntGauge,
+    pub(crate) routing_connections: IntGauge,
     refused_on_connection: IntCounter,
     refused_long_calls: IntCounter,
 }
@@ -258,6 +259,7 @@ impl FrontEnd {
             seconds,
             all_seconds,
             in_flight,
+            routing_connections: metrics.of::<FrontMetrics>().routing_connections.clone(),
             refused_on_connection,
             refused_long_calls: metrics.refused.with_label_values(&[Resource::LongCalls.label()]),
         }

@@ -29,7 +29,7 @@ pub(crate) async fn run(
 ) {
     let mut meter = (!host.shard_files.is_simulated()).then(CpuMeter::start);
     let metrics = host.metrics.of::<ServiceMetrics>();
-    let grpc = host.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]);
+    let routing = host.metrics.of::<FrontMetrics>().routing_connections.clone();
     let percent = |share: f64| (100.0 * share) as u16;
     let (mut began, mut published) = (now(), ProcessLoad::default());
     let mut busy_periods = 0u32;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
             cores: cpu.map_or(1.0, CpuUse::cores).ceil() as u16,
             cpu_percent: percent(cpu.map_or(0.0, CpuUse::share_of_cores)),
             apply_percent: percent(applying.iter().copied().fold(0.0, f64::max)),
-            has_routing_clients: metrics.balance.topology_requests.get() > 0 || grpc.get() > 0,
+            has_routing_clients: metrics.balance.topology_requests.get() > 0 || routing.get() > 0,
             has_auto_shards,
             apply_percent_total: percent(applying.iter().sum()),
             allows_gathering: controller.allows_gathering(),

@@ -409,6 +409,9 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         &self,
         request: Request<pb::RoutingRequest>,
     ) -> Result<Response<pb::RoutingResponse>, Status> {
+        if let Some(handle) = request.extensions().get::<ConnectionHandle>() {
+            handle.0.client.count_as_routing(&self.front.routing_connections);
+        }
         let (known_epoch, service) = (request.get_ref().known_epoch, &self.front.service);
         let leader = |shard| service.leader(shard);
         Ok(self.answer(routing::response(&self.front.table(), known_epoch, leader)))

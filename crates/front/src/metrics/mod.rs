@@ -34,6 +34,9 @@ metric_set! {
         /// Open client connections: `grpc`, `http` or `resp` (Redis).
         #[metric(Section::Connections, "connections")]
         pub connections: IntGaugeVec = r.gauges("active_connections", "Open client connections", &["protocol"]);
+        /// Open gRPC connections that have fetched the routing table. Their clients find the leaders by themselves.
+        #[metric(Section::Connections, "connections")]
+        pub routing_connections: IntGauge = r.gauge("routing_connections", "Connections that have fetched the routing table");
         /// Requests in progress.
         #[metric(Section::Requests, "requests")]
         pub in_flight: IntGauge = r.gauge("requests_in_flight", "Requests in flight");

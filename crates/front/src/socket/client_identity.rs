@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use prometheus::IntGauge;
 use raftcache_base::auth::{Credentials, User};
 use subtle::ConstantTimeEq as _;
 
@@ -15,6 +16,8 @@ pub struct ClientIdentity {
     pub certificate_name: OnceLock<String>,
     /// parking_lot: never held across an await.
     last_login: Mutex<Option<HeaderLogin>>,
+    /// The gauge that counts this connection, once its client has fetched the routing table.
+    routing: OnceLock<IntGauge>,
 }
 
 /// The user that an `authorization` header proved under one version of the users.
@@ -25,6 +28,13 @@ struct HeaderLogin {
 }
 
 impl ClientIdentity {
+    /// Adds 1 to `connections` until the connection closes.
+    pub(crate) fn count_as_routing(&self, connections: &IntGauge) {
+        if self.routing.set(connections.clone()).is_ok() {
+            connections.inc();
+        }
+    }
+
     /// The credentials of a client that sends no password.
     pub fn credentials(&self) -> Credentials {
         self.certificate_name.get().cloned().map_or(Credentials::None, Credentials::Certificate)
@@ -42,6 +52,14 @@ impl ClientIdentity {
     pub fn remember(&self, header: &[u8], users_version: u64, user: Arc<User>) {
         *self.last_login.lock() =
             Some(HeaderLogin { header: header.to_vec(), users_version, user });
+    }
+}
+
+impl Drop for ClientIdentity {
+    fn drop(&mut self) {
+        if let Some(connections) = self.routing.get() {
+            connections.dec();
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use raftcache_client::pb;
 use raftcache_core::types::Reason;
 use tonic::metadata::MetadataMap;
 
-use crate::testing::fake::FrontEnds;
+use crate::metrics::FrontMetrics;
+use crate::testing::fake::{FrontEnds, eventually};
 use crate::testing::grpc_json::{JsonClient, Reflection};
 
 fn epoch(metadata: &MetadataMap) -> &str {
@@ -38,6 +39,22 @@ async fn the_table_is_told_once_and_then_only_its_leaders() {
     let json = JsonClient::connect(&fronts.grpc_addr.to_string(), Reflection::V1).await.unwrap();
     let seen = json.call("cache.CacheService/Routing", "{}").await.unwrap();
     assert_eq!(seen["epoch"], "5", "by reflection as well");
+    fronts.close().await;
+}
+
+#[tokio::test]
+async fn a_connection_counts_as_routing_from_its_first_table_until_it_closes() {
+    let fronts = FrontEnds::open().await;
+    let routing = || fronts.metrics.of::<FrontMetrics>().routing_connections.get();
+    let mut client = fronts.client().await;
+    client.get(get("k")).await.unwrap();
+    assert_eq!(routing(), 0);
+    for _ in 0..2 {
+        client.routing(pb::RoutingRequest::default()).await.unwrap();
+        assert_eq!(routing(), 1);
+    }
+    drop(client);
+    eventually("the connection is gone", || routing() == 0).await;
     fronts.close().await;
 }
 
