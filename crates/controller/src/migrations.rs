@@ -5,6 +5,7 @@
 //! do no harm.
 
 mod decision;
+mod finish;
 mod progress;
 mod settle;
 mod split_limits;
@@ -21,11 +22,10 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
-use raftcache_core::cluster::machine::{ClusterCommand, EndMigration, StartMigration};
+use raftcache_core::cluster::machine::{ClusterCommand, StartMigration};
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::migration::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
-use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{
     Command, Consistency, Error, Manifest, Migrate, MigrationId, MigrationStep, Query, Reason,
@@ -41,7 +41,6 @@ pub use self::progress::MoveProgress;
 pub use self::stall::MoveAlarm;
 use self::stall::StallWatch;
 use crate::handle::{Controller, internal};
-use crate::safeguards::ControllerSafeguards as _;
 use crate::shard_reconciler::led_shards;
 use crate::timing::REPORT_TIMEOUT;
 
@@ -49,6 +48,9 @@ use crate::timing::REPORT_TIMEOUT;
 /// them in one step and does nothing else meanwhile.
 const KEYS_MAX: usize = 4 * 1024;
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// Replaces `KEYS_MAX` while slots gather: requests that span shards wait at every fence, and are slow until the last one.
+/// The target still installs so many keys, and some new ones, without a long entry.
+const GATHERED_KEYS_MAX: usize = 14 * 1024;
 /// Timeout of the first step on the target: a new shard has to elect its leader first.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one part.
@@ -238,7 +240,9 @@ impl Migrations {
                 "the routing table does not show the shard's level yet".to_owned(),
             ));
         }
-        let slots = group.portion(&among, KEYS_MAX, self.portion_bytes(from));
+        let is_gathering = self.controller.table().borrow().layout.home == Some(to);
+        let keys_max = if is_gathering { GATHERED_KEYS_MAX } else { KEYS_MAX };
+        let slots = group.portion(&among, keys_max, self.portion_bytes(from));
         if self.keep_large_slot(&slots, group).await? {
             return Ok(());
         }
@@ -425,84 +429,6 @@ impl Migrations {
             }
             slowest = slowest.max(self.send_parts(start, leaving, &step).await?);
         }
-    }
-
-    /// Finishes a decided migration on the source. A commit is sent to the target at once, so that it need not wait for
-    /// the routing table.
-    async fn end_source(
-        &self,
-        migration: MigrationId,
-        entry: &Migration,
-        (phase, epoch): (Phase, RoutingEpoch),
-        group: &ShardGroup,
-    ) -> Result<(), Error> {
-        let slots = entry.slots.clone();
-        let step =
-            |step| Command::Migrate(Migrate { migration, slots: slots.clone(), epoch, step });
-        if phase == Phase::Committed {
-            if !entry.target_ended {
-                self.propose_step(entry.to, step(MigrationStep::Own), now() + PART_TIMEOUT).await?;
-            }
-            let moved_bytes = self.split_bytes(&slots, group);
-            self.propose_step_here(group, step(MigrationStep::Drop), now() + PART_TIMEOUT).await?;
-            while group.is_moving(migration) {
-                self.propose_step_here(group, step(MigrationStep::Drop), now() + PART_TIMEOUT)
-                    .await?;
-            }
-            self.give_up_bytes(entry.from, moved_bytes, group).await?;
-            let is_emptied =
-                group.replica().with_machine(|machine| machine.ownership().owned().is_empty());
-            if is_emptied && !is_disabled(Safeguard::RemovalWaits) {
-                self.await_prepared_batches(epoch).await?;
-            }
-        } else {
-            self.propose_step_here(group, step(MigrationStep::Unfence), now() + PART_TIMEOUT)
-                .await?;
-        }
-        let end = EndMigration { migration, shard: entry.from };
-        self.controller
-            .propose_for_table(ClusterCommand::EndMigration(end), now() + REPORT_TIMEOUT)
-            .await
-            .map(drop)
-    }
-
-    /// Waits for the batches that were prepared before `epoch`, by reading all slots. The end of its last migration lets
-    /// the controller remove a shard, which may be the only one that knows of a commit (INV-9).
-    async fn await_prepared_batches(&self, epoch: RoutingEpoch) -> Result<(), Error> {
-        let until = now() + REPORT_TIMEOUT;
-        self.controller.wait_for_table(epoch, until).await?;
-        let table = Arc::clone(&self.controller.table().borrow());
-        for shard in table.slots.iter().copied().collect::<BTreeSet<ShardId>>() {
-            let query = Query::Size(Size::of(table.owned_by(shard)));
-            if !self.service.serves_slots(shard, query, Consistency::Quorum, until).await? {
-                return Err(internal(format!("slots of shard {} are moving", shard.0)));
-            }
-        }
-        Ok(())
-    }
-
-    /// Finishes decided migrations on the target.
-    async fn run_target(
-        &self,
-        table: &RoutingTable,
-        shard: ShardId,
-        group: &ShardGroup,
-    ) -> Result<(), Error> {
-        let due = |entry: &Migration| {
-            entry.to == shard && entry.phase != Phase::Running && !entry.target_ended
-        };
-        for (migration, entry) in table.migrations.iter().filter(|(_, entry)| due(entry)) {
-            let step = match entry.phase {
-                Phase::Committed => MigrationStep::Own,
-                Phase::Aborted | Phase::Running => MigrationStep::Discard,
-            };
-            let (migration, slots, epoch) = (*migration, entry.slots.clone(), table.epoch);
-            let command = Command::Migrate(Migrate { migration, slots, epoch, step });
-            self.propose_step_here(group, command, now() + PART_TIMEOUT).await?;
-            let end = ClusterCommand::EndMigration(EndMigration { migration, shard });
-            self.controller.propose_for_table(end, now() + REPORT_TIMEOUT).await?;
-        }
-        Ok(())
     }
 
     /// Proposes a step in a group that this node leads.
