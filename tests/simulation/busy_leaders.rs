@@ -91,8 +91,7 @@ fn leaders_follow_plain_clients_but_not_against_an_operator() {
             TransactionStep::Write(Command::Delete(Delete { key, condition: Condition::Always }))
         };
         assert_eq!(led_by_entry_node(&cluster, 45, stale_read).await, 2);
-        assert_eq!(led_by_entry_node(&cluster, 20, delete).await, 2);
-        assert_eq!(led_by_entry_node(&cluster, 30, delete).await, 5);
+        assert_eq!(led_by_entry_node(&cluster, 4, delete).await, 5);
         let terms = cluster.terms();
         assert_eq!(led_by_entry_node(&cluster, 140, delete).await, 5);
         assert_eq!(cluster.terms(), terms, "the spreading by load leaves them");

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
 use raftcache_core::cluster::slot_layout::{LayoutChange, LayoutReason};
-use raftcache_core::types::{NodeId, ShardId};
+use raftcache_core::types::{GroupId, NodeId, ShardId};
 use raftcache_raft::metrics::RaftMetrics;
 use raftcache_service::Operation;
 use raftcache_service::hot_keys::ProcessLoad;
@@ -175,6 +176,27 @@ fn pipelines_of_plain_writes_gather_the_slots() {
         let sets = |turn: u32| Vec::from_iter((0..8).map(|at| format!("SET page:{turn}:{at} 1")));
         pipeline_for_long(&mut RedisClient::to(&cluster, 2), sets).await;
         assert!(cluster.table().unwrap().gathered_in().is_some());
+    });
+}
+
+#[test]
+fn heavy_transactions_gather_the_slots_and_their_leader_in_three_seconds() {
+    simulate(quiet(), async |cluster| {
+        warm_up(&cluster).await;
+        let home = GroupId::of_shard(ShardId(0));
+        let entry = cluster.leader_of(home).unwrap() % 3 + 1;
+        let end = now() + Duration::from_secs(3);
+        let cluster = &cluster;
+        let clients = (0..8).map(async |client| {
+            let incrs = Vec::from_iter((0..16).map(|at| format!("incr key{client}:{at}")));
+            while now() < end {
+                ask(cluster, entry, transaction(&incrs.join("; "))).await.unwrap();
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+        join_all(clients).await;
+        assert_eq!(cluster.table().unwrap().gathered_in(), Some(ShardId(0)));
+        assert_eq!(cluster.leader_of(home), Some(entry));
     });
 }
 

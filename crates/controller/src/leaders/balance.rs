@@ -104,9 +104,9 @@ impl Balancer {
         Some((key, to))
     }
 
-    /// Whether the last transfer that `pick` returned goes to the master. The next one may follow it at once.
-    pub fn was_last_to_master(&self) -> bool {
-        self.was_last_to_master
+    /// Whether the next transfer may follow at once: the last one went to the master, or another preference has changed.
+    pub fn may_continue(&self) -> bool {
+        self.was_last_to_master || !self.changed.is_empty()
     }
 
     /// Records each group's preferred leader, and where it has changed.
@@ -314,7 +314,7 @@ mod tests {
         let due = time + STABLE_FOR_MASTER;
         for (from, to) in [(key(0, 3), 2), (key(1, 13), 12)] {
             assert_eq!(balancer.pick(due, &table, &leading), Some((from, ReplicaId(to))));
-            assert!(balancer.was_last_to_master());
+            assert!(balancer.may_continue());
         }
         assert_eq!(balancer.pick(due, &table, &leading), None);
     }
@@ -378,7 +378,9 @@ mod tests {
             table.shards.get_mut(&ShardId(shard)).unwrap().replicas.swap(0, 2);
         }
         assert_eq!(balancer.pick(now, &table, &leading), Some((key(0, 1), ReplicaId(3))));
+        assert!(balancer.may_continue());
         assert_eq!(balancer.pick(now, &table, &leading), Some((key(1, 11), ReplicaId(13))));
+        assert!(!balancer.may_continue());
         assert_eq!(balancer.pick(now, &table, &leading), None);
         // In maintenance it leads nothing.
         table.maintenance.insert(NodeId(1));

@@ -4,9 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use raftcache_base::metrics::percent_of;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{NodeId, ShardId};
-use raftcache_service::hot_keys::{HotView, NodeActivity};
+use raftcache_service::hot_keys::{CountsByNode, HotView, NodeActivity};
+
+use crate::splits::layout_policy::is_first_heavy_load;
 
 /// A node must attract a shard in this many readings, with only pauses between them.
 const READINGS: u32 = 10;
@@ -18,6 +21,12 @@ const PAUSE_READINGS_MAX: u32 = 10;
 const RATE_MIN: u64 = 500;
 /// Operations a second that the `main_node` must receive. They are counted, not sampled, so a steady 20 always passes.
 const MAIN_RATE_MIN: u64 = 18;
+/// A leader's first move needs only so many seconds, in which one node has `SOLE_PERCENT` of at least `RATE_MIN` operations.
+/// The load may have begun just before the first second ended.
+const SOLE_SECONDS: usize = 2;
+const SOLE_PERCENT: u64 = 90;
+/// The same while the slots may be about to gather. A transfer would abort a migration, and only one leader has to move then.
+const SOLE_SECONDS_BEFORE_GATHERING: usize = 4;
 /// The weight that a reading keeps at the next one.
 const DECAY: f64 = 0.9;
 /// The share of a shard's operations that attracts its leader, and the share that holds it.
@@ -117,7 +126,7 @@ impl LeaderGatherer {
     ) -> bool {
         let has_plain_clients = || {
             self.gathered.get(&shard) == Some(&node)
-                || view.nodes.values().all(|of| !of.process.has_routing_clients)
+                || !has_routing_clients(view)
                 || table.preferred_on(node).count() > table.shards.len().div_ceil(table.nodes.len())
         };
         view.nodes.get(&node).is_some_and(|of| {
@@ -126,6 +135,43 @@ impl LeaderGatherer {
                 && has_plain_clients()
         })
     }
+}
+
+/// The move of a leader that has not moved yet to the node with nearly all clients, as (shard, old leader, new leader).
+pub(super) fn first_move(
+    table: &RoutingTable,
+    view: &HotView,
+    has_moved: impl Fn(ShardId) -> bool,
+) -> Option<(ShardId, NodeId, NodeId)> {
+    let may_gather = is_first_heavy_load(table, view);
+    let count = if may_gather { SOLE_SECONDS_BEFORE_GATHERING } else { SOLE_SECONDS };
+    let (newest, earlier) = view.last_seconds.get(..count)?.split_first()?;
+    let to = sole_node(newest)?;
+    let of = view.nodes.get(&to)?;
+    let attracts = earlier.iter().all(|second| sole_node(second) == Some(to))
+        && are_clients_plain(table, view)
+        && wants_leaders(table, Some(to), to, of);
+    table.active_shards().filter(|shard| attracts && !has_moved(*shard)).find_map(|shard| {
+        let from = table.shards.get(&shard)?.replicas.first()?.node;
+        let is_due =
+            share(view, of, shard) >= ATTRACTING_SHARE && table.may_gather_leader(shard, from, to);
+        is_due.then_some((shard, from, to))
+    })
+}
+
+fn sole_node(second: &CountsByNode) -> Option<NodeId> {
+    let all = second.values().map(|of| of.operations).fold(0, u64::saturating_add);
+    let (node, of) = second.iter().max_by_key(|(_, of)| of.operations)?;
+    (all >= RATE_MIN && percent_of(of.operations, all) >= SOLE_PERCENT).then_some(*node)
+}
+
+fn has_routing_clients(view: &HotView) -> bool {
+    view.nodes.values().any(|of| of.process.has_routing_clients)
+}
+
+/// Clients that route by themselves follow any leader, and want several leaders spread.
+pub(super) fn are_clients_plain(table: &RoutingTable, view: &HotView) -> bool {
+    table.has_one_active_shard() || !has_routing_clients(view)
 }
 
 /// The load as the leaders receive it: an operation that spans shards comes from the coordinator's node. The lowest shard

@@ -3,7 +3,7 @@
 //!
 //! Every shift lowers the larger load of two nodes, so under a steady load the shifts end.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{NodeId, ShardId};
 use raftcache_service::hot_keys::{HotKeys, HotView};
 use raftcache_service::metrics::balance_metrics::BalanceMetrics;
-use tokio::time::sleep;
+use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
-use crate::leaders::gathering::{LeaderGatherer, through_coordinator};
+use crate::leaders::gathering::{LeaderGatherer, first_move, through_coordinator};
 use crate::safeguards::ControllerSafeguards as _;
 use crate::timing::REPORT_TIMEOUT;
 
@@ -52,15 +52,31 @@ pub fn run(
             return;
         }
         let mut spreader = LoadSpreader::default();
+        let (mut tables, mut views) = (controller.table(), hot_keys.views());
+        let mut next_reading = now() + READING_INTERVAL;
         let work = async {
             loop {
-                sleep(READING_INTERVAL).await;
+                // A first move follows the end of a gathering at once, and so does the next first move.
+                tokio::select! {
+                    biased;
+                    () = sleep_until(next_reading) => {}
+                    Ok(()) = views.changed() => {}
+                    Ok(()) = tables.changed() => {}
+                }
+                let is_reading = now() >= next_reading;
+                if is_reading {
+                    next_reading = now() + READING_INTERVAL;
+                }
                 if !controller.replica().is_some_and(|replica| replica.is_leader()) {
                     spreader.forget_load();
                     continue;
                 }
-                let table = Arc::clone(&controller.inner.table.borrow());
-                if let Some(due) = spreader.observe(now(), &table, &hot_keys.view(), master()) {
+                let (table, view) = (Arc::clone(&tables.borrow()), hot_keys.view());
+                let due = match spreader.first_move(&table, &view) {
+                    None if is_reading => spreader.observe(now(), &table, &view, master()),
+                    first => first,
+                };
+                if let Some(due) = due {
                     propose_move(&controller, due, &metrics).await;
                 }
             }
@@ -112,6 +128,8 @@ struct LoadSpreader {
     cooling_until: BTreeMap<ShardId, Instant>,
     /// Clients have held these leaders in a recent reading. One reading of an overload must not release them.
     held_until: BTreeMap<ShardId, Instant>,
+    /// The shards whose leaders have had their first move.
+    moved: BTreeSet<ShardId>,
     gatherer: LeaderGatherer,
 }
 
@@ -119,6 +137,17 @@ impl LoadSpreader {
     fn forget_load(&mut self) {
         (self.current, self.windows) = Default::default();
         self.gatherer.forget_load();
+    }
+
+    /// Needs no series of readings. It starts no cool-down, or a burst at one node would keep a leader from its lasting
+    /// clients at another.
+    fn first_move(&mut self, table: &RoutingTable, view: &HotView) -> Option<LeaderMove> {
+        self.moved.retain(|shard| table.shards.contains_key(shard));
+        let (shard, from, to) = first_move(table, view, |shard| self.moved.contains(&shard))
+            .filter(|_| may_move_leaders(table, view))?;
+        self.moved.insert(shard);
+        (self.current, self.windows) = Default::default();
+        Some(LeaderMove { shift: LeaderShift { shard, from, to, back: None }, gathers: true })
     }
 
     /// Takes one reading, and returns the move that is due.
@@ -129,7 +158,7 @@ impl LoadSpreader {
         view: &HotView,
         master: Option<NodeId>,
     ) -> Option<LeaderMove> {
-        if !table.reaches_floor() || !is_settled(table) || !view.missing_nodes.is_empty() {
+        if !may_move_leaders(table, view) {
             self.forget_load();
             return None;
         }
@@ -157,6 +186,7 @@ impl LoadSpreader {
             None => LeaderMove { shift: self.spread(table, view)?, gathers: false },
         };
         self.cooling_until.extend(due.shift.transfers().map(|(shard, ..)| (shard, now + COOLDOWN)));
+        self.moved.extend(due.shift.transfers().map(|(shard, ..)| shard));
         (self.current, self.windows) = Default::default();
         Some(due)
     }
@@ -203,6 +233,10 @@ impl LoadSpreader {
         }
         best
     }
+}
+
+fn may_move_leaders(table: &RoutingTable, view: &HotView) -> bool {
+    table.reaches_floor() && is_settled(table) && view.missing_nodes.is_empty()
 }
 
 /// False while slots or replicas move, or a preferred leader may be unable to lead.
@@ -258,7 +292,7 @@ mod tests {
     use raftcache_core::testing::mutant::disable;
     use raftcache_core::types::Level;
     use raftcache_core::types::{Generation, ReplicaId};
-    use raftcache_service::hot_keys::NodeActivity;
+    use raftcache_service::hot_keys::{NodeActivity, RequestCounts};
 
     use super::*;
 
@@ -309,14 +343,91 @@ mod tests {
             let mut moved = Vec::new();
             for _ in 0..seconds / READING_INTERVAL.as_secs() {
                 self.time += READING_INTERVAL;
-                let shift = self.spreader.observe(self.time, &self.table, &self.view, self.master);
-                for (shard, _, to) in shift.into_iter().flat_map(|due| due.shift.transfers()) {
-                    let of = self.table.shards.get_mut(&shard).unwrap();
-                    of.replicas.sort_by_key(|placed| placed.node != to);
-                    moved.push((shard.0, to.0));
-                }
+                let due = self.spreader.observe(self.time, &self.table, &self.view, self.master);
+                moved.extend(due.into_iter().flat_map(|due| self.apply(due)));
             }
             moved
+        }
+
+        fn apply(&mut self, due: LeaderMove) -> Vec<(u16, u64)> {
+            let transfer = |(shard, _, to): (ShardId, NodeId, NodeId)| {
+                let of = self.table.shards.get_mut(&shard).unwrap();
+                of.replicas.sort_by_key(|placed| placed.node != to);
+                (shard.0, to.0)
+            };
+            due.shift.transfers().map(transfer).collect()
+        }
+
+        /// Nodes 0 to 2 get so many operations in one more second, evenly over the shards.
+        fn add_second(&mut self, counts: [u64; 3], spanning: u64) {
+            let rates = |count: u64| self.table.shards.keys().map(move |shard| (*shard, count / 6));
+            self.view.shards = rates(counts.iter().sum::<u64>()).collect();
+            let nodes = (0..).map(NodeId).zip(counts);
+            for (node, count) in nodes.clone() {
+                self.view.nodes.entry(node).or_default().shards = rates(count).collect();
+            }
+            let second = nodes.map(|(node, operations)| {
+                (node, RequestCounts { operations, spanning: spanning.min(operations) })
+            });
+            self.view.last_seconds.insert(0, second.collect());
+        }
+
+        fn first_moves(&mut self) -> Vec<(u16, u64)> {
+            let mut moved = Vec::new();
+            while let Some(due) = self.spreader.first_move(&self.table, &self.view) {
+                moved.extend(self.apply(due));
+            }
+            moved
+        }
+
+        /// The first second with a first move, and the number of its moves.
+        fn first_moves_under(&mut self, counts: [u64; 3], spanning: u64) -> Option<(u32, usize)> {
+            (1..10).find_map(|second| {
+                self.add_second(counts, spanning);
+                Some((second, self.first_moves().len())).filter(|(_, moves)| *moves > 0)
+            })
+        }
+    }
+
+    #[test]
+    fn nine_tenths_of_the_operations_move_all_leaders_at_once() {
+        assert_eq!(Scene::new(6).first_moves_under([450, 50, 0], 0), Some((2, 4)));
+        assert_eq!(Scene::new(6).first_moves_under([450, 50, 0], 100), Some((4, 4)), "slots first");
+        assert_eq!(Scene::new(6).first_moves_under([499, 0, 0], 0), None);
+        assert_eq!(Scene::new(6).first_moves_under([8_900, 1_100, 0], 0), None);
+        let mut scene = Scene::new(6);
+        for counts in [[9_000, 0, 0], [0, 9_000, 0], [0; 3]].into_iter().cycle().take(9) {
+            scene.add_second(counts, 0);
+            assert_eq!(scene.first_moves(), [], "bursts");
+        }
+    }
+
+    #[test]
+    fn after_its_first_move_a_leader_waits_and_then_cools_down() {
+        let mut scene = Scene::new(1);
+        assert_eq!(scene.first_moves_under([0, 6_000, 0], 0), Some((2, 1)));
+        assert_eq!(scene.first_moves_under([0, 0, 6_000], 0), None);
+        assert_eq!(scene.run(27, &[1_000]), []);
+        assert_eq!(scene.run(3, &[1_000]), [(0, 2)]);
+        assert_eq!(scene.first_moves_under([0, 6_000, 0], 0), None);
+        assert_eq!(scene.run(597, &[1_000]), []);
+        assert_eq!(scene.run(3, &[1_000]), [(0, 1)]);
+    }
+
+    #[test]
+    fn operators_moving_slots_busy_nodes_and_routing_clients_prevent_a_first_move() {
+        let obstacles: [fn(&mut Scene); 6] = [
+            |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
+            |it| it.table.balancing.keeps_leaders_spread = true,
+            |it| it.table.target.push(ShardId(0)),
+            |it| entry_node(it).process.cpu_percent = 80,
+            |it| entry_node(it).mix.follower_reads = 4_000,
+            |it| entry_node(it).process.has_routing_clients = true,
+        ];
+        for (at, obstacle) in obstacles.into_iter().enumerate() {
+            let mut scene = Scene::new(6);
+            obstacle(&mut scene);
+            assert_eq!(scene.first_moves_under([6_000, 0, 0], 0), None, "{at}");
         }
     }
 

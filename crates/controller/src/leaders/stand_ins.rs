@@ -13,7 +13,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 use raftcache_service::hot_keys::HotView;
 
-use crate::leaders::gathering::{OVERLOADED_PERCENT, main_node};
+use crate::leaders::gathering::{OVERLOADED_PERCENT, are_clients_plain, main_node};
 use crate::safeguards::ControllerSafeguards as _;
 
 /// A pause of the clients releases no leader before this time.
@@ -42,9 +42,7 @@ impl StandIns {
         master: Option<NodeId>,
     ) {
         let is_allowed = !table.balancing.keeps_leaders_spread;
-        // Clients that route by themselves follow any leader, and want several leaders spread.
-        let are_plain = table.has_one_active_shard()
-            || view.nodes.values().all(|of| !of.process.has_routing_clients);
+        let are_plain = are_clients_plain(table, view);
         let attracts = |node: &NodeId| {
             let cpu_percent = view.nodes.get(node).map_or(0, |of| of.process.cpu_percent);
             is_allowed && are_plain && cpu_percent < OVERLOADED_PERCENT

@@ -390,7 +390,7 @@ impl Driver {
         if self.controller.inner.settings.cluster.spread_by_load {
             self.balancer.observe_clients(now(), table, &self.host.hot_view(), self.host.master());
         }
-        // Clients wait for the transfers to the master, so these follow each other until the next pass is due.
+        // Clients wait for the transfers to their node, so these follow each other until the next pass is due.
         let next_pass = now() + BALANCE_EVERY;
         let mut leading = self.host.leading();
         for _ in 0..leading.len().max(1) {
@@ -402,7 +402,7 @@ impl Driver {
             }
             // The node logs the new leader.
             tracing::debug!(from = %key, to = to.0, "leadership handed over");
-            if !self.balancer.was_last_to_master() || now() >= next_pass {
+            if !self.balancer.may_continue() || now() >= next_pass {
                 return;
             }
             leading = self.host.leading();

@@ -33,10 +33,22 @@ pub fn run(
     Box::pin(async move {
         let settings = &controller.inner.settings.cluster;
         let mut policy = LayoutPolicy::new(settings.split_size, settings.split_after);
+        let mut views = service.hot_keys().views();
         let work = async {
             loop {
                 *controller.inner.gather_advice.lock() = policy.advice();
-                sleep(READING_INTERVAL_MAX.min(settings.split_after)).await;
+                let urgent = async {
+                    while views.changed().await.is_ok() {
+                        if policy.is_urgent(&controller.inner.table.borrow(), &views.borrow()) {
+                            return;
+                        }
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = sleep(READING_INTERVAL_MAX.min(settings.split_after)) => {}
+                    () = urgent => {}
+                }
                 let view = service.hot_keys().view();
                 let table = Arc::clone(&controller.inner.table.borrow());
                 let leads = controller.replica().is_some_and(|replica| replica.is_leader());

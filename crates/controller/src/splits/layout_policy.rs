@@ -12,7 +12,7 @@ use raftcache_core::cluster::slot_layout::{LayoutChange, LayoutReason};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_service::GatherAdvice;
 use raftcache_service::ShardUsage;
-use raftcache_service::hot_keys::{HotView, NodeActivity};
+use raftcache_service::hot_keys::{CountsByNode, HotView, NodeActivity};
 
 use crate::splits::overflow::{SLOT_KEYS_MAX, SLOT_SHARE};
 use crate::splits::policy::{
@@ -28,6 +28,10 @@ const GATHER_AFTER: Duration = Duration::from_secs(30);
 /// Less data moves so quickly that a wrong decision costs little.
 const SMALL_BYTES: u64 = 64 << 20;
 const GATHER_SMALL_AFTER: Duration = Duration::from_secs(5);
+/// Spanning requests a second that gather such data at once, the first time.
+const HEAVY_RATE_MIN: u64 = 100;
+/// The load may have begun just before the first of these seconds ended.
+const HEAVY_SECONDS: usize = 2;
 /// Each cycle doubles the wait before the slots gather again. One run of a script that leaves its shard sends all its runs
 /// to the coordinator for a second, so the two measures can disagree.
 const DOUBLINGS_MAX: u32 = 10;
@@ -116,6 +120,11 @@ impl LayoutPolicy {
             || spanning_percent(table, view).is_some()
     }
 
+    /// Whether a reading could gather the slots now, so that it should not wait for its turn.
+    pub(crate) fn is_urgent(&self, table: &RoutingTable, view: &HotView) -> bool {
+        self.obstacle.is_none() && is_first_heavy_load(table, view)
+    }
+
     pub(crate) fn forget(&mut self) {
         self.splits.forget();
         self.spanning_since = None;
@@ -191,8 +200,9 @@ impl LayoutPolicy {
             Some(LayoutReason::Size | LayoutReason::Load | LayoutReason::Split) => {
                 self.split_after.max(GATHER_AFTER) * (1 << self.repeats.min(DOUBLINGS_MAX))
             }
-            _ if bytes < SMALL_BYTES => GATHER_SMALL_AFTER,
-            _ => GATHER_AFTER,
+            _ if bytes >= SMALL_BYTES => GATHER_AFTER,
+            _ if is_first_heavy_load(table, view) => Duration::ZERO,
+            _ => GATHER_SMALL_AFTER,
         };
         let is_due = now >= since + wait && table.allows_layout_change(LayoutChange::Gather);
         is_due.then_some(LayoutChange::Gather)
@@ -218,6 +228,15 @@ fn change_of_gathered(
         None if table.formed.shards > 1 => None,
         None => (keeps_size && view.nodes.values().all(may_merge)).then_some(LayoutChange::Merge),
     }
+}
+
+/// Whether heavy load spans shards whose slots have never gathered or split by themselves.
+pub(crate) fn is_first_heavy_load(table: &RoutingTable, view: &HotView) -> bool {
+    let is_heavy = |second: &CountsByNode| {
+        second.values().map(|of| of.spanning).fold(0, u64::saturating_add) >= HEAVY_RATE_MIN
+    };
+    table.layout.reason.is_none()
+        && view.last_seconds.get(..HEAVY_SECONDS).is_some_and(|last| last.iter().all(is_heavy))
 }
 
 fn sum(view: &HotView, rate: impl Fn(&NodeActivity) -> u64) -> u64 {

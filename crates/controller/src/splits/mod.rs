@@ -8,7 +8,7 @@
 //! ones have shrunk. `overflow.rs` finds the nodes that writers overfill meanwhile.
 
 pub mod auto_split;
-mod layout_policy;
+pub(crate) mod layout_policy;
 pub(crate) mod overflow;
 mod policy;
 mod shard_orders;

@@ -9,6 +9,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::types::{Database, NodeId, ShardId};
 
+use super::last_seconds::CountsByNode;
 use super::load_report::{KeyAccess, KeyLoad, LoadReport, PERIODS, Subject};
 use super::node_load::NodeActivity;
 use super::sketch::RANKED_MAX;
@@ -34,6 +35,8 @@ pub struct HotView {
     pub missing_nodes: Vec<NodeId>,
     /// Without the missing nodes.
     pub nodes: BTreeMap<NodeId, NodeActivity>,
+    /// Up to four, the newest first. Each has all nodes.
+    pub last_seconds: Vec<CountsByNode>,
 }
 
 /// The hot keys in stored form, for look-ups on the data path.

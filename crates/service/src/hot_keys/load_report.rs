@@ -9,6 +9,7 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::ShardId;
 use serde::{Deserialize, Serialize};
 
+use super::last_seconds::RequestCounts;
 use super::node_load::NodeActivity;
 
 /// Rates are averages over this many periods.
@@ -89,9 +90,16 @@ impl LoadReport {
         out.into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, NodeActivity)> {
+    /// Appends to an encoded report. Nodes of 0.1.5 neither send nor read the totals.
+    pub(super) fn with_totals(encoded: &[u8], totals: RequestCounts) -> Bytes {
+        [encoded, &postcard::to_vec(&totals).expect("numbers can be encoded")[..]].concat().into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, NodeActivity, Option<RequestCounts>)> {
         let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
-        Some((report, NodeActivity::decode(rest)?))
+        let (node, rest) = NodeActivity::decode(rest)?;
+        let totals = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
+        Some((report, node, totals))
     }
 }
 

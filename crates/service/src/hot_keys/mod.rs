@@ -6,6 +6,7 @@
 
 mod counter_rate;
 mod hot_list;
+mod last_seconds;
 mod load_report;
 pub(crate) mod mitigator;
 mod node_load;
@@ -36,6 +37,8 @@ use tokio_util::sync::CancellationToken;
 use self::counter_rate::CounterRate;
 use self::hot_list::HotList;
 pub use self::hot_list::{HotSet, HotView};
+use self::last_seconds::LastSeconds;
+pub use self::last_seconds::{CountsByNode, RequestCounts};
 pub use self::load_report::{KeyAccess, KeyLoad, Subject};
 use self::load_report::{LoadReport, RecentLoad};
 pub use self::node_load::{NodeActivity, OperationMix, ProcessLoad, SpanRates, WriteRates};
@@ -52,7 +55,7 @@ pub struct HotKeys {
     pub(crate) sampler: KeySampler,
     is_mitigating: AtomicBool,
     set: RwLock<Arc<HotSet>>,
-    view: RwLock<Arc<HotView>>,
+    view: watch::Sender<Arc<HotView>>,
     report: RwLock<Bytes>,
     process: RwLock<ProcessLoad>,
     node: NodeId,
@@ -75,7 +78,7 @@ impl HotKeys {
             sampler: KeySampler::new(seed as u64),
             is_mitigating: AtomicBool::new(false),
             set: RwLock::default(),
-            view: RwLock::default(),
+            view: watch::Sender::default(),
             report: RwLock::new(LoadReport::default().encode(&NodeActivity::default())),
             process: RwLock::default(),
             node,
@@ -105,7 +108,12 @@ impl HotKeys {
     }
 
     pub fn view(&self) -> Arc<HotView> {
-        Arc::clone(&self.view.read())
+        Arc::clone(&self.view.borrow())
+    }
+
+    /// Changes once a second.
+    pub fn views(&self) -> watch::Receiver<Arc<HotView>> {
+        self.view.subscribe()
     }
 
     /// The operations of this node's clients since its start.
@@ -120,7 +128,12 @@ impl HotKeys {
 
     /// The reply to `FrameKind::HotKeys`.
     pub fn report(&self) -> Bytes {
-        self.report.read().clone()
+        LoadReport::with_totals(&self.report.read(), self.totals())
+    }
+
+    fn totals(&self) -> RequestCounts {
+        let [spanning_requests, ..] = &self.write_counters;
+        RequestCounts { operations: self.operations(), spanning: spanning_requests.get() }
     }
 
     /// Keeps the list up to date until `cancel`.
@@ -141,6 +154,7 @@ impl HotKeys {
         let mut multi_slot_scripts = CounterRate::new(&self.multi_slot_scripts, started);
         let mut write_rates =
             self.write_counters.each_ref().map(|counter| CounterRate::new(counter, started));
+        let mut seconds = LastSeconds::default();
         let mut ticks = tokio::time::interval_at(started + PERIOD, PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -162,12 +176,15 @@ impl HotKeys {
             let own = NodeActivity { shards: load.shards.clone(), mix, process, spans, writes };
             *self.report.write() = load.encode(&own);
             let mut nodes = BTreeMap::from([(self.node, own)]);
-            let missing_nodes = self.add_peers(&table, &mut load, &mut nodes).await;
-            let view =
-                HotView { missing_nodes, nodes, ..list.update(&load, &table.hot_keys, ended) };
+            let mut totals = BTreeMap::from([(self.node, self.totals())]);
+            let missing_nodes = self.add_peers(&table, &mut load, &mut nodes, &mut totals).await;
+            let is_complete = missing_nodes.is_empty() && totals.len() == nodes.len();
+            let last_seconds = seconds.push(is_complete.then_some(totals), ended);
+            let listed = list.update(&load, &table.hot_keys, ended);
+            let view = HotView { missing_nodes, nodes, last_seconds, ..listed };
             self.measure(&view);
             self.publish(view.hot_set(table.hot_keys));
-            *self.view.write() = Arc::new(view);
+            self.view.send_replace(Arc::new(view));
         }
     }
 
@@ -177,6 +194,7 @@ impl HotKeys {
         table: &RoutingTable,
         load: &mut LoadReport,
         nodes: &mut BTreeMap<NodeId, NodeActivity>,
+        totals: &mut CountsByNode,
     ) -> Vec<NodeId> {
         let peers: Vec<NodeId> =
             table.nodes.keys().copied().filter(|peer| *peer != self.node).collect();
@@ -184,9 +202,10 @@ impl HotKeys {
         let mut missing = Vec::new();
         for (peer, report) in peers.into_iter().zip(reports) {
             match report {
-                Some((report, activity)) => {
+                Some((report, activity, counts)) => {
                     load.add(&report);
                     nodes.insert(peer, activity);
+                    totals.extend(counts.map(|counts| (peer, counts)));
                 }
                 None => missing.push(peer),
             }
@@ -194,7 +213,10 @@ impl HotKeys {
         missing
     }
 
-    async fn fetch(&self, peer: NodeId) -> Option<(LoadReport, NodeActivity)> {
+    async fn fetch(
+        &self,
+        peer: NodeId,
+    ) -> Option<(LoadReport, NodeActivity, Option<RequestCounts>)> {
         if !self.transport.is_connected(peer) {
             return None;
         }

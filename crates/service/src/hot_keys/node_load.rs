@@ -57,7 +57,7 @@ pub struct ProcessLoad {
     pub cpu_percent: u16,
     /// The share of the time in which the busiest shard that it leads applies entries or runs scripts.
     pub apply_percent: u16,
-    /// Some of its clients may find the leaders by themselves.
+    /// A client has read the slots here, or an open connection has fetched the routing table.
     pub has_routing_clients: bool,
     /// It has `cluster.shards = "auto"`, and the cluster can split.
     pub has_auto_shards: bool,
@@ -76,11 +76,12 @@ impl NodeActivity {
             .expect("numbers can be encoded");
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (node, apply_percent_total, allows_gathering, writes) =
-            postcard::from_bytes::<(Self, u16, Option<bool>, WriteRates)>(bytes).ok()?;
+    /// Also returns the bytes that follow.
+    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let ((node, apply_percent_total, allows_gathering, writes), rest) =
+            postcard::take_from_bytes::<(Self, u16, Option<bool>, WriteRates)>(bytes).ok()?;
         let process = ProcessLoad { apply_percent_total, allows_gathering, ..node.process };
-        Some(NodeActivity { process, writes, ..node })
+        Some((NodeActivity { process, writes, ..node }, rest))
     }
 
     /// Operations a second over all shards.

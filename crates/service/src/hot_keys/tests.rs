@@ -200,5 +200,9 @@ fn the_activity_of_a_node_keeps_its_bytes() {
     };
     let bytes = LoadReport::default().encode(&node);
     assert_eq!(bytes[3..], [1, 1, 2, 3, 4, 5, 6, 7, 1, 0, 8, 9, 10, 11, 1, 0, 12, 13, 14]);
-    assert_eq!(LoadReport::decode(&bytes), Some((LoadReport::default(), node)));
+    assert_eq!(LoadReport::decode(&bytes), Some((LoadReport::default(), node.clone(), None)));
+    let totals = RequestCounts { operations: 15, spanning: 16 };
+    let whole = LoadReport::with_totals(&bytes, totals);
+    assert_eq!(whole[bytes.len()..], [15, 16]);
+    assert_eq!(LoadReport::decode(&whole), Some((LoadReport::default(), node, Some(totals))));
 }

@@ -6,7 +6,7 @@ use raftcache_core::cluster::machine::{
 };
 use raftcache_core::types::{GroupId, Level, NodeId, ShardId};
 use raftcache_service::ReplicaStatus;
-use raftcache_service::hot_keys::{SpanRates, WriteRates};
+use raftcache_service::hot_keys::{RequestCounts, SpanRates, WriteRates};
 
 use super::LayoutChange::{Gather, Merge, Spread};
 use super::ShardDecision::Layout;
@@ -134,6 +134,45 @@ fn a_fifth_of_the_writes_gathers_the_slots_beside_any_number_of_reads() {
         let mut scene = spanning();
         change(&mut scene);
         assert_eq!(decisions(&mut scene, 0), [], "{at}");
+    }
+}
+
+/// Sets the spanning requests of the last seconds, the newest first.
+fn with_seconds(mut scene: SplitScene, rates: &[u64]) -> SplitScene {
+    let counts = |spanning| RequestCounts { operations: 10_000, spanning };
+    scene.view.last_seconds =
+        rates.iter().map(|rate| [(NodeId(1), counts(*rate))].into()).collect();
+    scene
+}
+
+#[test]
+fn a_second_of_heavy_load_gathers_little_data_at_once() {
+    let cases: [(&[u64], u64, u64); 6] = [
+        (&[100, 100, 0], SMALL_BYTES - 1, 0),
+        (&[100, 100, 0], 2 * SMALL_BYTES, 30),
+        (&[9_000, 99], 0, 5),
+        (&[99, 9_000], 0, 5),
+        (&[9_000], 0, 5),
+        (&[], 0, 5),
+    ];
+    for (rates, bytes, wait) in cases {
+        let mut scene = with_seconds(spanning(), rates);
+        assert_eq!(policy().is_urgent(&scene.machine.table(), &scene.view), wait != 5);
+        assert_eq!(decisions(&mut scene, bytes), [(wait, Layout(Gather))], "{rates:?}");
+    }
+    let mut scene = with_seconds(spanning(), &[100; 2]);
+    scene.leader().writes.local += 1;
+    assert_eq!(decisions(&mut scene, 0), [], "most writes do not span shards");
+}
+
+#[test]
+fn heavy_load_does_not_hasten_a_second_gathering() {
+    for (reason, wait) in [(LayoutReason::Load, 300), (LayoutReason::Setting, 5)] {
+        let mut scene = gathered();
+        assert!(order(&mut scene, Order::ChangeLayout(Spread(reason))));
+        while migrate(&mut scene) {}
+        let mut scene = with_seconds(with_spanning_load(scene), &[9_000; 4]);
+        assert_eq!(decisions(&mut scene, 0), [(wait, Layout(Gather))]);
     }
 }
 
