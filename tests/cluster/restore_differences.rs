@@ -240,13 +240,13 @@ async fn a_difference_behind_the_first_page_is_found() {
     let long =
         "EVAL \"for i = 1, 9 do redis.call('lpush', 'list', string.rep('x', 200000)) end\" 0";
     for (change, why) in [
-        ("XACK stream g 4000-0", "pending entries is 4000 in the source and 3999"),
-        ("XCLAIM stream g c 0 3999-0", "pending entry 3999-0 differs"),
+        ("XACK stream g 4000-0", "pending entry 4000-0 is missing in the cluster"),
+        ("XCLAIM stream g c 0 3999-0", "pending entry 3999-0: the delivery count is 1 in"),
         ("XGROUP SETID stream g 7-0", "last delivered id is 4000-0 in the source and 7-0"),
         ("XGROUP CREATECONSUMER stream g new", "consumer \"new\" is only in the cluster"),
-        ("XGROUP DESTROY stream g", "groups is 1 in the source and 0"),
+        ("XGROUP DESTROY stream g", "group \"g\" is missing in the cluster"),
         ("XSETID stream 9000-0", "last id is 5000-0 in the source and 9000-0"),
-        ("XDEL stream 4999-0\nXADD stream * f y", "entry 4999-0 differs"),
+        ("XDEL stream 4999-0\nXADD stream * f y", "entry 4999-0 is missing in the cluster"),
         ("DEL bloom\nBF.RESERVE bloom 0.001 1000000\nBF.ADD bloom b", "bits differ"),
         (long, "both sides have the element \"a\""),
     ] {

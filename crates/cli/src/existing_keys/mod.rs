@@ -4,6 +4,7 @@
 //! keys. A larger value is compared page by page with its `saved_value`. `report` names the keys that differ.
 
 mod json_numbers;
+mod paged_elements;
 mod paged_values;
 mod report;
 pub(crate) mod saved_value;
@@ -18,16 +19,18 @@ use raftcache_client::CallReply;
 use raftcache_core::rdb::{EncodedValue, LoadedValue, RdbClock};
 use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::database::client_key;
-use raftcache_core::types::double::parse_double;
 use raftcache_core::types::{CollectionType, Database, RequestLimits};
 
-use self::paged_values::{compare_filter, compare_stream};
+use self::paged_elements::compare_page;
+pub(crate) use self::paged_elements::find_conflict;
+pub(crate) use self::paged_values::PagedValue;
 pub(crate) use self::report::{
-    DifferenceArgs, DifferenceReport, Differences, KeyAction, KeyDifference, ValueSummary,
+    DifferenceArgs, DifferenceReport, Differences, KeyAction, KeyDifference, MergeConflict,
+    ValueSummary,
 };
 use self::saved_value::{PAGE_BYTES, SavedElement, SavedValue};
 use self::script_runner::{Refused, ScriptRunner, UNEXPECTED, items};
-use self::value_comparer::{ComparedValue, ONLY_IN_SOURCE, ValueComparer, conflict, named};
+use self::value_comparer::{ComparedValue, ONLY_IN_SOURCE, ValueComparer, filters, named, streams};
 use crate::cluster_clock;
 use crate::connection::target::Target;
 use crate::redis_server::connection::command;
@@ -201,11 +204,12 @@ impl KeyComparer {
         let Some(why) = why else { return Ok(Comparison::Equal) };
         let mut key = KeyDifference::new(&entry.key, saved.summary(), live.summary, why);
         if self.finds_conflicts
-            && let Some((old, payload)) = saved.collection().zip(live.payload)
+            && key.saved.kind == key.cluster.kind
+            && let Some(payload) = live.payload.filter(|_| saved.collection().is_some())
             && let Ok(LoadedValue::Collection(new)) = load(&payload, saved.clock())
         {
-            key.conflict = conflict(old, new.view(), saved.clock().log_time_ms);
-            key.is_conflict_known = true;
+            let new = PagedValue::InMemory(new.view());
+            key.conflict = find_conflict(&saved, new, key.cluster.size).await?;
         }
         Ok(Comparison::Different(Box::new(key)))
     }
@@ -224,30 +228,25 @@ impl KeyComparer {
         if let Some(payload) = &live.payload {
             return compare_payload(saved, payload);
         }
-        let of = saved.collection_type();
-        let has_other_size = match of.is_some_and(|of| of.is_record_map()) {
+        let has_other_size = match saved.collection_type().is_some_and(|of| of.is_record_map()) {
             // These are bytes, which also depend on the key and the encoding.
             true => live.summary.size > 2 * summary.size + DUMP_BYTES_MAX,
             false => live.summary.size != summary.size,
         };
-        match of {
-            _ if has_other_size => Ok(Some("the size differs".to_owned())),
-            None => self.compare_string(key, saved).await,
-            Some(CollectionType::Stream) => {
-                let stream = saved.collection().and_then(|value| value.stream());
-                compare_stream(&self.scripts, key, stream.unwrap_or_default()).await
-            }
-            Some(CollectionType::Bloom) => {
-                let records = saved.collection().and_then(|value| value.records());
-                compare_filter(&self.scripts, key, records.context("a filter has records")?).await
-            }
-            Some(CollectionType::Json) => {
-                match self.scripts.read_key(key, command!["DUMP"]).await? {
-                    CallReply::Value(payload) => compare_payload(saved, &payload),
-                    _ => Ok(Some(format!("it {ONLY_IN_SOURCE}"))),
-                }
-            }
-            Some(_) => self.compare_elements(key, saved, false).await,
+        if has_other_size {
+            return Ok(Some("the size differs".to_owned()));
+        }
+        let Some(value) = saved.collection() else { return self.compare_string(key, saved).await };
+        let (source, cluster) =
+            (PagedValue::InMemory(value), PagedValue::Remote(&self.scripts, key));
+        match value.collection_type() {
+            CollectionType::Stream => streams(source, cluster).await,
+            CollectionType::Bloom => filters(source, cluster).await,
+            CollectionType::Json => match self.scripts.read_key(key, command!["DUMP"]).await? {
+                CallReply::Value(payload) => compare_payload(saved, &payload),
+                _ => Ok(Some(format!("it {ONLY_IN_SOURCE}"))),
+            },
+            _ => self.compare_elements(key, saved).await,
         }
     }
 
@@ -267,42 +266,22 @@ impl KeyComparer {
         Ok(None)
     }
 
-    /// Names the first element of a list, set, hash or sorted set that the cluster's key has with another value. Unless
-    /// it `may_lack` elements, also one that it lacks.
+    /// Names the first element of a list, set, hash or sorted set that the cluster's key lacks, or has with another value.
     pub async fn compare_elements(
         &self,
         key: &Bytes,
         saved: &SavedValue,
-        may_lack: bool,
     ) -> anyhow::Result<Option<String>> {
         let (of, mut start) = (saved.collection_type().context("a string has no elements")?, 0);
+        let live = PagedValue::Remote(&self.scripts, key);
         while start < saved.len() {
             let (page, end) = saved.page(start, false);
-            let mut found = Vec::new().into_iter();
-            for (at, element) in page.iter().enumerate() {
-                if found.len() == 0 {
-                    let read = read_elements(of, start + at, &page[at..]);
-                    found = self.scripts.read_page(key, read).await?.into_iter();
-                }
-                let problem = match found.next().and_then(|found| is_equal(of, element, &found)) {
-                    Some(true) => continue,
-                    None if may_lack => continue,
-                    None => ONLY_IN_SOURCE,
-                    Some(false) if of == CollectionType::SortedSet => "has another score",
-                    Some(false) => "has another value",
-                };
-                return Ok(Some(match of {
-                    CollectionType::List => format!("element {} differs", start + at),
-                    CollectionType::Hash => format!("{} {problem}", named("field", &element.name)),
-                    _ => format!("{} {problem}", named("member", &element.name)),
-                }));
+            let mut difference = compare_page(of, start, &page, live, false).await?;
+            if difference.is_none() && of == CollectionType::Hash && !page.is_empty() {
+                difference = self.compare_deadlines(key, &page).await?;
             }
-            if of == CollectionType::Hash
-                && !may_lack
-                && !page.is_empty()
-                && let Some(difference) = self.compare_deadlines(key, &page).await?
-            {
-                return Ok(Some(difference));
+            if difference.is_some() {
+                return Ok(difference);
             }
             start = end;
         }
@@ -327,33 +306,6 @@ impl KeyComparer {
             let difference = comparer.deadlines(field.expire_at_ms, live_ms)?;
             Some(format!("{} {difference}", named("field", &field.name)))
         }))
-    }
-}
-
-/// The command that reads the cluster's side of some elements, the first of which has this rank.
-fn read_elements(of: CollectionType, rank: usize, elements: &[SavedElement]) -> Vec<Bytes> {
-    let mut read = match of {
-        CollectionType::List => {
-            return command!["LRANGE", rank.to_string(), (rank + elements.len() - 1).to_string()];
-        }
-        CollectionType::Set => command!["SMISMEMBER"],
-        CollectionType::SortedSet => command!["ZMSCORE"],
-        _ => command!["HMGET"],
-    };
-    read.extend(elements.iter().map(|element| element.name.clone()));
-    read
-}
-
-/// `None` if the cluster's collection lacks the element.
-fn is_equal(of: CollectionType, element: &SavedElement, found: &CallReply) -> Option<bool> {
-    match (of, found) {
-        (CollectionType::Set, CallReply::Integer(1)) => Some(true),
-        (CollectionType::List, CallReply::Value(found)) => Some(*found == element.name),
-        (CollectionType::Hash, CallReply::Value(found)) => Some(*found == element.value),
-        (CollectionType::SortedSet, CallReply::Value(found)) => {
-            Some(parse_double(found) == parse_double(&element.value))
-        }
-        _ => None,
     }
 }
 

@@ -1,15 +1,20 @@
-//! Compares a stream or a filter of the cluster page by page, by the rules of `value_comparer`.
+//! Reads a collection in pages, from memory or from the cluster. So each rule that compares pages serves both.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range};
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use raftcache_client::CallReply;
 use raftcache_client::CallReply::{Array, Integer, Value};
-use raftcache_core::bloom::{BloomFilter, FilterChain, HEADER_ITERATOR};
-use raftcache_core::collection::{GroupRef, RecordsRef, StreamId, StreamRef};
+use raftcache_core::bloom::{self, BloomFilter, FilterChain, HEADER_ITERATOR};
+use raftcache_core::collection::{CollectionRef, GroupRef, StreamId, StreamRef};
+use raftcache_core::types::CollectionType;
+use raftcache_core::types::double::DoubleText;
 
-use super::saved_value::{PAGE_BYTES, PAGE_ELEMENTS};
+use super::saved_value::{PAGE_BYTES, SavedElement};
 use super::script_runner::{Refused, ScriptRunner, UNEXPECTED, items};
-use super::value_comparer::{BITS_DIFFER, ONLY_IN_CLUSTER, filter_chains, named, unequal};
+use crate::cluster_clock;
 use crate::redis_server::connection::command;
 
 /// `{last id, {name, last delivered id, pending entries, names of the consumers} for each group}`.
@@ -25,17 +30,168 @@ for _, group in ipairs(redis.call('xinfo', 'groups', KEYS[1])) do
 end
 return state";
 
-fn value(bytes: &[u8]) -> CallReply {
-    Value(Bytes::copy_from_slice(bytes))
+/// Each method needs a collection of its type. A page has at least one item unless none is left, and may have fewer than
+/// were asked for.
+#[derive(Clone, Copy)]
+pub(crate) enum PagedValue<'a> {
+    /// Its methods never wait.
+    InMemory(CollectionRef<'a>),
+    /// A key of the cluster. Each page is a request.
+    Remote(&'a ScriptRunner, &'a Bytes),
 }
 
-/// The entries of one page from this rank on, as `XRANGE` gives them.
-fn entry_page(stream: StreamRef<'_>, start: usize) -> Vec<(StreamId, CallReply)> {
+#[derive(PartialEq)]
+pub(super) enum StreamRow {
+    /// The fields and their values.
+    Entry(Vec<Bytes>),
+    Pending {
+        owner: Bytes,
+        deliveries: u64,
+    },
+}
+
+pub(super) struct GroupState {
+    pub last_id: StreamId,
+    pub has_pending: bool,
+    pub consumers: BTreeSet<Bytes>,
+}
+
+impl PagedValue<'_> {
+    /// Elements of a list, from this rank on.
+    pub(super) async fn list_page(self, rank: usize, count: usize) -> anyhow::Result<Vec<Bytes>> {
+        match self {
+            Self::InMemory(value) => {
+                let list = value.list().unwrap_or_default();
+                let ranks = rank.min(list.len())..list.len().min(rank + count);
+                Ok(list.range(ranks).map(Bytes::copy_from_slice).collect())
+            }
+            Self::Remote(scripts, key) => {
+                let read = command!["LRANGE", rank.to_string(), (rank + count - 1).to_string()];
+                strings(scripts.read_page(key, read).await?)
+            }
+        }
+    }
+
+    /// The counterparts of some elements, the first of which has this rank: a list's elements of the same ranks, or else the
+    /// `SavedElement::value` of the same names.
+    pub(super) async fn counterparts(
+        self,
+        of: CollectionType,
+        rank: usize,
+        elements: &[SavedElement],
+    ) -> anyhow::Result<Vec<Option<Bytes>>> {
+        let mut read = match of {
+            CollectionType::List => {
+                let page = self.list_page(rank, elements.len()).await?;
+                return Ok(page.into_iter().map(Some).collect());
+            }
+            CollectionType::Set => command!["SMISMEMBER"],
+            CollectionType::SortedSet => command!["ZMSCORE"],
+            _ => command!["HMGET"],
+        };
+        match self {
+            Self::InMemory(value) => {
+                let now_ms = cluster_clock::now_ms();
+                Ok(elements.iter().map(|element| value_of(value, &element.name, now_ms)).collect())
+            }
+            Self::Remote(scripts, key) => {
+                read.extend(elements.iter().map(|element| element.name.clone()));
+                let found = scripts.read_page(key, read).await?.into_iter();
+                Ok(Vec::from_iter(found.map(|reply| match reply {
+                    Value(value) => Some(value),
+                    member => (member == Integer(1)).then(Bytes::new),
+                })))
+            }
+        }
+    }
+
+    /// The entries of a stream from this id on, or the pending entries of its `group`.
+    pub(super) async fn stream_page(
+        self,
+        group: Option<&Bytes>,
+        first: StreamId,
+        count: usize,
+    ) -> anyhow::Result<Vec<(StreamId, StreamRow)>> {
+        match self {
+            Self::InMemory(value) => {
+                let stream = value.stream().unwrap_or_default();
+                Ok(match group.and_then(|name| stream.group(name)) {
+                    Some(group) => pending_page(group, first, count),
+                    None => entry_page(stream, first, count),
+                })
+            }
+            Self::Remote(scripts, key) => {
+                let read = match group {
+                    Some(name) => {
+                        command!["XPENDING", name, first.to_string(), "+", count.to_string()]
+                    }
+                    None => command!["XRANGE", first.to_string(), "+", "COUNT", count.to_string()],
+                };
+                scripts.read_page(key, read).await?.into_iter().map(parse_row).collect()
+            }
+        }
+    }
+
+    /// The last id of a stream, and its groups by name.
+    pub(super) async fn stream_state(
+        self,
+    ) -> anyhow::Result<(StreamId, BTreeMap<Bytes, GroupState>)> {
+        match self {
+            Self::InMemory(value) => {
+                let stream = value.stream().unwrap_or_default();
+                Ok((stream.meta().last_id, stream.groups().map(group_state).collect()))
+            }
+            Self::Remote(scripts, key) => {
+                let state = scripts.read(STREAM_STATE, std::slice::from_ref(key), Vec::new());
+                let state = items(state.await?)?;
+                let [Value(last_id), groups @ ..] = &state[..] else { bail!(UNEXPECTED) };
+                Ok((parse_id(last_id)?, groups.iter().map(parse_group).collect::<Result<_, _>>()?))
+            }
+        }
+    }
+
+    pub(super) async fn filter_chain(self) -> anyhow::Result<FilterChain> {
+        let chain = match self {
+            Self::InMemory(value) => open_filter(value)?.chain(),
+            Self::Remote(scripts, key) => {
+                FilterChain::from_header(&dump_chunk(scripts, key, 0).await?)
+            }
+        };
+        Ok(chain.map_err(refused)?)
+    }
+
+    /// The bits of a `FilterChain::chunk_at`.
+    pub(super) async fn filter_bits(self, chunk: Range<u64>) -> anyhow::Result<Bytes> {
+        match self {
+            Self::InMemory(value) => {
+                let mut bits = Vec::new();
+                open_filter(value)?.read(chunk, &mut bits).map_err(refused)?;
+                Ok(bits.into())
+            }
+            Self::Remote(scripts, key) => {
+                dump_chunk(scripts, key, HEADER_ITERATOR + chunk.start.cast_signed()).await
+            }
+        }
+    }
+}
+
+/// The `SavedElement::value` of a field or a member.
+fn value_of(value: CollectionRef<'_>, name: &[u8], now_ms: u64) -> Option<Bytes> {
+    if let Some(hash) = value.hash() {
+        return hash.live_at(now_ms).get(name).map(Bytes::copy_from_slice);
+    }
+    if let Some(sorted_set) = value.sorted_set() {
+        return Some(Bytes::copy_from_slice(DoubleText::new(sorted_set.score(name)?).as_bytes()));
+    }
+    value.set()?.contains(name).then(Bytes::new)
+}
+
+fn entry_page(stream: StreamRef<'_>, first: StreamId, count: usize) -> Vec<(StreamId, StreamRow)> {
     let (mut page, mut bytes) = (Vec::new(), 0);
-    for (id, fields) in stream.range(start..stream.len()).take(PAGE_ELEMENTS) {
+    let ranks = stream.ranks_by_id(Bound::Included(first), Bound::Unbounded);
+    for (id, fields) in stream.range(ranks).take(count) {
         bytes += fields.clone().map(|field| field.len() + size_of::<CallReply>()).sum::<usize>();
-        let fields = Array(fields.map(value).collect());
-        page.push((id, Array(vec![Value(id.to_string().into()), fields])));
+        page.push((id, StreamRow::Entry(fields.map(Bytes::copy_from_slice).collect())));
         if bytes >= PAGE_BYTES {
             break;
         }
@@ -43,113 +199,63 @@ fn entry_page(stream: StreamRef<'_>, start: usize) -> Vec<(StreamId, CallReply)>
     page
 }
 
-/// Returns the first difference from a stream of the same length.
-pub(super) async fn compare_stream(
-    scripts: &ScriptRunner,
-    key: &Bytes,
-    stream: StreamRef<'_>,
-) -> anyhow::Result<Option<String>> {
-    let mut start = 0;
-    while start < stream.len() {
-        let page = entry_page(stream, start);
-        let read = command!["XRANGE", page[0].0.to_string(), "+", "COUNT", page.len().to_string()];
-        let found = scripts.read_page(key, read).await?;
-        let compared = found.len().clamp(1, page.len());
-        if let Some(at) = (0..compared).find(|at| found.get(*at) != Some(&page[*at].1)) {
-            return Ok(Some(format!("entry {} differs", page[at].0)));
-        }
-        start += compared;
-    }
-    let state = items(scripts.read(STREAM_STATE, std::slice::from_ref(key), Vec::new()).await?)?;
-    let [Value(last_id), groups @ ..] = &state[..] else { bail!(UNEXPECTED) };
-    let difference = unequal_id("the last id", stream.meta().last_id, last_id)
-        .or_else(|| unequal("the number of groups", stream.groups().len(), groups.len()));
-    if difference.is_some() {
-        return Ok(difference);
-    }
-    for row in groups {
-        let Array(row) = row else { bail!(UNEXPECTED) };
-        let [Value(name), state @ ..] = &row[..] else { bail!(UNEXPECTED) };
-        let Some(group) = stream.group(name) else {
-            return Ok(Some(format!("{} {ONLY_IN_CLUSTER}", named("group", name))));
-        };
-        let difference = match compare_group(group, state)? {
-            None => compare_pending(scripts, key, group).await?,
-            difference => difference,
-        };
-        if let Some(difference) = difference {
-            return Ok(Some(format!("{}: {difference}", named("group", name))));
-        }
-    }
-    Ok(None)
+fn pending_page(group: GroupRef<'_>, first: StreamId, count: usize) -> Vec<(StreamId, StreamRow)> {
+    Vec::from_iter(group.pending(first..=StreamId::MAX).take(count).map(|entry| {
+        let owner = Bytes::copy_from_slice(group.consumer_name(entry.consumer));
+        (entry.id, StreamRow::Pending { owner, deliveries: entry.deliveries })
+    }))
 }
 
-fn unequal_id(what: &str, saved: StreamId, live: &[u8]) -> Option<String> {
-    unequal(what, saved.to_string(), String::from_utf8_lossy(live).into_owned())
+fn group_state(group: GroupRef<'_>) -> (Bytes, GroupState) {
+    let state = GroupState {
+        last_id: group.position.last_id,
+        has_pending: group.pending(StreamId::ALL).next().is_some(),
+        consumers: group
+            .consumers()
+            .map(|consumer| Bytes::copy_from_slice(consumer.name))
+            .collect(),
+    };
+    (Bytes::copy_from_slice(group.name), state)
 }
 
-fn compare_group(group: GroupRef<'_>, state: &[CallReply]) -> anyhow::Result<Option<String>> {
-    let [Value(last_id), Integer(pending), Array(consumers)] = state else { bail!(UNEXPECTED) };
-    let saved_pending = group.pending(StreamId::ALL).len() as i64;
-    let surplus = consumers.iter().find_map(|consumer| match consumer {
-        Value(name) if !name.is_empty() && group.consumer(name).is_none() => Some(name),
-        _ => None,
-    });
-    Ok(unequal_id("the last delivered id", group.position.last_id, last_id)
-        .or_else(|| unequal("the number of pending entries", saved_pending, *pending))
-        .or_else(|| Some(format!("{} {ONLY_IN_CLUSTER}", named("consumer", surplus?)))))
+fn parse_row(reply: CallReply) -> anyhow::Result<(StreamId, StreamRow)> {
+    match &mut items(reply)?[..] {
+        [Value(id), Array(fields)] => {
+            Ok((parse_id(id)?, StreamRow::Entry(strings(std::mem::take(fields))?)))
+        }
+        [Value(id), Value(owner), _idle, Integer(deliveries)] => {
+            let (owner, deliveries) = (owner.clone(), deliveries.cast_unsigned());
+            Ok((parse_id(id)?, StreamRow::Pending { owner, deliveries }))
+        }
+        _ => bail!(UNEXPECTED),
+    }
 }
 
-/// For a group with as many pending entries.
-async fn compare_pending(
-    scripts: &ScriptRunner,
-    key: &Bytes,
-    group: GroupRef<'_>,
-) -> anyhow::Result<Option<String>> {
-    let (mut next, mut found) = (group.pending(StreamId::ALL).next(), Vec::new().into_iter());
-    while let Some(entry) = next {
-        let id = entry.id.to_string();
-        if found.len() == 0 {
-            let read = command!["XPENDING", group.name, id, "+", PAGE_ELEMENTS.to_string()];
-            found = scripts.read_page(key, read).await?.into_iter();
-        }
-        let row = found.next().map(items).transpose()?.unwrap_or_default();
-        let is_equal = matches!(&row[..], [Value(live_id), Value(owner), _idle, Integer(deliveries)]
-            if live_id[..] == *id.as_bytes()
-                && owner[..] == *group.consumer_name(entry.consumer)
-                && deliveries.cast_unsigned() == entry.deliveries);
-        if !is_equal {
-            return Ok(Some(format!("pending entry {id} differs")));
-        }
-        next = entry.id.successor().and_then(|after| group.pending(after..=StreamId::MAX).next());
-    }
-    Ok(None)
+fn parse_group(reply: &CallReply) -> anyhow::Result<(Bytes, GroupState)> {
+    let Array(row) = reply else { bail!(UNEXPECTED) };
+    let [Value(name), Value(last_id), Integer(pending), Array(consumers)] = &row[..] else {
+        bail!(UNEXPECTED)
+    };
+    let (last_id, consumers) = (parse_id(last_id)?, strings(consumers.clone())?);
+    Ok((name.clone(), GroupState { last_id, has_pending: *pending > 0, consumers }))
 }
 
-/// Returns the first difference.
-pub(super) async fn compare_filter(
-    scripts: &ScriptRunner,
-    key: &Bytes,
-    records: RecordsRef<'_>,
-) -> anyhow::Result<Option<String>> {
-    let refused = |error: raftcache_core::bloom::Error| Refused(error.to_string());
-    let filter = BloomFilter::open(records).map_err(refused)?;
-    let chain = filter.chain().map_err(refused)?;
-    let live = FilterChain::from_header(&dump_chunk(scripts, key, 0).await?).map_err(refused)?;
-    if let Some(difference) = filter_chains(&chain, &live) {
-        return Ok(Some(difference));
-    }
-    let mut offset = 0;
-    while let Some(range) = chain.chunk_at(offset) {
-        let live = dump_chunk(scripts, key, HEADER_ITERATOR + offset.cast_signed()).await?;
-        let mut bits = Vec::new();
-        offset = range.end;
-        filter.read(range, &mut bits).map_err(refused)?;
-        if bits[..] != live[..] {
-            return Ok(Some(BITS_DIFFER.to_owned()));
-        }
-    }
-    Ok(None)
+fn parse_id(text: &[u8]) -> anyhow::Result<StreamId> {
+    let (ms, seq) = str::from_utf8(text)?.split_once('-').context(UNEXPECTED)?;
+    Ok(StreamId { ms: ms.parse()?, seq: seq.parse()? })
+}
+
+fn strings<T: FromIterator<Bytes>>(replies: Vec<CallReply>) -> anyhow::Result<T> {
+    let string = |reply| if let Value(string) = reply { Some(string) } else { None };
+    replies.into_iter().map(string).collect::<Option<T>>().context(UNEXPECTED)
+}
+
+fn refused(error: bloom::Error) -> Refused {
+    Refused(error.to_string())
+}
+
+fn open_filter(value: CollectionRef<'_>) -> anyhow::Result<BloomFilter<'_>> {
+    Ok(BloomFilter::open(value.records().context("a filter has records")?).map_err(refused)?)
 }
 
 async fn dump_chunk(scripts: &ScriptRunner, key: &Bytes, iterator: i64) -> anyhow::Result<Bytes> {

@@ -80,6 +80,15 @@ enum KeyName {
     KeyBytes(Vec<u8>),
 }
 
+/// Whether a merge of the two values has a single meaning.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MergeConflict {
+    /// The comparison has not looked for one.
+    Unchecked,
+    None,
+    Found(String),
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct KeyDifference {
     database: u8,
@@ -89,12 +98,8 @@ pub struct KeyDifference {
     pub saved: ValueSummary,
     pub cluster: ValueSummary,
     pub why: String,
-    /// Why a merge has no single meaning.
     #[serde(skip)]
-    pub conflict: Option<String>,
-    /// The comparison has looked for one.
-    #[serde(skip)]
-    pub is_conflict_known: bool,
+    pub conflict: MergeConflict,
 }
 
 impl KeyDifference {
@@ -104,16 +109,8 @@ impl KeyDifference {
         let name = String::from_utf8(key.to_vec())
             .map_or_else(|error| KeyName::KeyBytes(error.into_bytes()), KeyName::Key);
         let (database, action) = (database.number(), KeyAction::Left);
-        KeyDifference {
-            database,
-            name,
-            action,
-            saved,
-            cluster,
-            why,
-            conflict: None,
-            is_conflict_known: false,
-        }
+        let conflict = MergeConflict::Unchecked;
+        KeyDifference { database, name, action, saved, cluster, why, conflict }
     }
 
     /// Whether the cluster's key is a lock, which nothing replaces.

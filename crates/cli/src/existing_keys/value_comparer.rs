@@ -1,25 +1,24 @@
-//! Compares two values as clients see them, whatever their encodings.
+//! Compares two values as clients see them, whatever their encodings. Streams and filters are compared in pages, so either side
+//! may be a key of the cluster.
 
-use std::collections::HashSet;
-
-use raftcache_core::bloom::{self, BloomFilter, FilterChain, FilterLink};
-use raftcache_core::collection::{
-    CollectionRef, GroupRef, HashRef, LiveHash, RecordsRef, StreamId, StreamRef,
-};
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use raftcache_core::bloom::{FilterChain, FilterLink};
+use raftcache_core::collection::{CollectionRef, HashRef, LiveHash, RecordsRef, StreamId};
 use raftcache_core::rdb::RdbClock;
 use raftcache_core::redis::is_same_hyperloglog;
 use raftcache_core::types::CollectionType;
 use raftcache_json::{self as json, Node, Unlimited};
 
 use super::json_numbers::is_same_number;
+use super::paged_values::PagedValue::InMemory;
+use super::paged_values::{GroupState, PagedValue, StreamRow};
+use super::saved_value::PAGE_ELEMENTS;
 
 pub(crate) const ONLY_IN_SOURCE: &str = "is missing in the cluster";
 pub(crate) const ONLY_IN_CLUSTER: &str = "is only in the cluster";
-pub(super) const BITS_DIFFER: &str = "the filter's bits differ";
 /// Bytes of a field's or a member's name in a message.
 const NAME_BYTES_MAX: usize = 100;
-/// Bytes of a filter's bits that are compared at a time.
-const FILTER_PAGE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy)]
 pub(crate) enum ComparedValue<'a> {
@@ -110,12 +109,14 @@ impl ValueComparer {
                     CollectionType::List => lists(source, cluster),
                     CollectionType::Set => sets(source, cluster),
                     CollectionType::SortedSet => sorted_sets(source, cluster),
-                    CollectionType::Stream => streams(source.stream()?, cluster.stream()?),
+                    CollectionType::Stream => {
+                        in_memory(streams(InMemory(source), InMemory(cluster)))
+                    }
                     CollectionType::Json => {
                         documents(source.records()?, cluster.records()?).unwrap_or_else(unreadable)
                     }
                     CollectionType::Bloom => {
-                        filters(source.records()?, cluster.records()?).unwrap_or_else(unreadable)
+                        in_memory(filters(InMemory(source), InMemory(cluster)))
                     }
                 }
             }
@@ -150,39 +151,7 @@ pub(crate) fn named(what: &str, name: &[u8]) -> String {
     format!("{what} \"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
 }
 
-pub(crate) fn shared(element: &[u8]) -> String {
-    format!("both sides have the {}", named("element", element))
-}
-
-/// Why a merge of two lists, hashes or sorted sets has no single meaning. Needs memory for the cluster's side.
-pub(super) fn conflict(
-    source: CollectionRef<'_>,
-    cluster: CollectionRef<'_>,
-    now_ms: u64,
-) -> Option<String> {
-    if let Some((source, cluster)) = source.list().zip(cluster.list()) {
-        let live: HashSet<&[u8]> = cluster.iter().collect();
-        return source.iter().find(|element| live.contains(element)).map(shared);
-    }
-    if let Some((source, cluster)) = source.hash().zip(cluster.hash()) {
-        let (source, cluster) = (source.live_at(now_ms), cluster.live_at(now_ms));
-        let (field, _) = cluster
-            .iter()
-            .find(|&(field, value)| source.get(field).is_some_and(|old| old != value))?;
-        return Some(format!("{} has another value", named("field", field)));
-    }
-    let (source, cluster) = (source.sorted_set()?, cluster.sorted_set()?);
-    let (member, _) = cluster
-        .iter()
-        .find(|&(member, score)| source.score(member).is_some_and(|old| old != score))?;
-    Some(format!("{} has another score", named("member", member)))
-}
-
-pub(super) fn unequal<T: PartialEq + std::fmt::Display>(
-    what: &str,
-    source: T,
-    cluster: T,
-) -> Option<String> {
+fn unequal<T: PartialEq + std::fmt::Display>(what: &str, source: T, cluster: T) -> Option<String> {
     (source != cluster)
         .then(|| format!("{what} is {source} in the source and {cluster} in the cluster"))
 }
@@ -229,6 +198,10 @@ fn unreadable(error: impl std::fmt::Display) -> Option<String> {
     Some(format!("it cannot be compared: {error}"))
 }
 
+fn in_memory(comparison: impl Future<Output = anyhow::Result<Option<String>>>) -> Option<String> {
+    comparison.now_or_never().expect("a page in memory is ready").unwrap_or_else(unreadable)
+}
+
 /// Leaves out the order of members, which not every server keeps.
 fn documents(
     source: RecordsRef<'_>,
@@ -241,7 +214,7 @@ fn documents(
 }
 
 /// Leaves out the bits per item. Their last digit depends on the server's logarithm, and no answer depends on them.
-pub(super) fn filter_chains(theirs: &FilterChain, ours: &FilterChain) -> Option<String> {
+fn filter_chains(theirs: &FilterChain, ours: &FilterChain) -> Option<String> {
     let shape =
         |link: &FilterLink| (link.capacity, link.error_rate, link.hashes, link.bits, link.items);
     let has_same_shape = theirs.options() == ours.options()
@@ -252,80 +225,99 @@ pub(super) fn filter_chains(theirs: &FilterChain, ours: &FilterChain) -> Option<
         .or_else(|| (!has_same_shape).then(|| "the filter's parameters differ".to_owned()))
 }
 
-fn filters(
-    source: RecordsRef<'_>,
-    cluster: RecordsRef<'_>,
-) -> Result<Option<String>, bloom::Error> {
-    let (source, cluster) = (BloomFilter::open(source)?, BloomFilter::open(cluster)?);
-    let (theirs, ours) = (source.chain()?, cluster.chain()?);
-    let difference = filter_chains(&theirs, &ours);
-    if difference.is_some() {
-        return Ok(difference);
+pub(super) async fn filters(
+    source: PagedValue<'_>,
+    cluster: PagedValue<'_>,
+) -> anyhow::Result<Option<String>> {
+    let (chain, mut offset) = (source.filter_chain().await?, 0);
+    if let Some(difference) = filter_chains(&chain, &cluster.filter_chain().await?) {
+        return Ok(Some(difference));
     }
-    for start in (0..ours.bytes()).step_by(FILTER_PAGE_BYTES as usize) {
-        let page = |filter: BloomFilter<'_>| {
-            let mut bits = Vec::new();
-            filter
-                .read(start..ours.bytes().min(start + FILTER_PAGE_BYTES), &mut bits)
-                .map(|()| bits)
-        };
-        if page(source)? != page(cluster)? {
-            return Ok(Some(BITS_DIFFER.to_owned()));
+    while let Some(chunk) = chain.chunk_at(offset) {
+        offset = chunk.end;
+        if source.filter_bits(chunk.clone()).await? != cluster.filter_bits(chunk).await? {
+            return Ok(Some("the filter's bits differ".to_owned()));
         }
     }
     Ok(None)
 }
 
 /// Leaves out idle times and the counters behind a group's lag, in which the replicas of one Redis differ too.
-fn streams(source: StreamRef<'_>, cluster: StreamRef<'_>) -> Option<String> {
-    let absent = one_sided(source, cluster, |one, other| {
-        let entry = one.iter().find(|(id, _)| other.get(*id).is_none());
-        entry.map(|(id, _)| format!("entry {id}")).or_else(|| {
-            Some(named("group", one.groups().find(|group| other.group(group.name).is_none())?.name))
-        })
+pub(super) async fn streams(
+    source: PagedValue<'_>,
+    cluster: PagedValue<'_>,
+) -> anyhow::Result<Option<String>> {
+    if let Some(difference) = stream_rows(source, cluster, None).await? {
+        return Ok(Some(difference));
+    }
+    let (their_id, theirs) = source.stream_state().await?;
+    let (our_id, ours) = cluster.stream_state().await?;
+    let absent = one_sided(&theirs, &ours, |one, other| {
+        Some(named("group", one.keys().find(|name| !other.contains_key(*name))?))
     });
-    absent
-        .or_else(|| {
-            let mut pairs = source.iter().zip(cluster.iter());
-            pairs.find_map(|((id, one), (_, other))| {
-                one.ne(other).then(|| format!("entry {id} differs"))
-            })
-        })
-        .or_else(|| unequal("the last id", source.meta().last_id, cluster.meta().last_id))
-        .or_else(|| {
-            source.groups().find_map(|group| {
-                let difference = groups(group, cluster.group(group.name)?)?;
-                Some(format!("{}: {difference}", named("group", group.name)))
-            })
-        })
+    if let Some(difference) = absent.or_else(|| unequal("the last id", their_id, our_id)) {
+        return Ok(Some(difference));
+    }
+    for (name, group) in &theirs {
+        let mut difference = groups(group, &ours[name]);
+        if difference.is_none() && (group.has_pending || ours[name].has_pending) {
+            difference = stream_rows(source, cluster, Some(name)).await?;
+        }
+        if let Some(difference) = difference {
+            return Ok(Some(format!("{}: {difference}", named("group", name))));
+        }
+    }
+    Ok(None)
 }
 
-/// Accepts a consumer that only the source has, unless it owns an entry. A read that finds nothing creates one, and Redis
-/// does not replicate that.
-fn groups(source: GroupRef<'_>, cluster: GroupRef<'_>) -> Option<String> {
-    let surplus = |one: GroupRef<'_>, other: GroupRef<'_>| {
-        let entry =
-            one.pending(StreamId::ALL).find(|entry| other.pending_entry(entry.id).is_none());
-        entry.map(|entry| format!("pending entry {}", entry.id))
-    };
-    unequal("the last delivered id", source.position.last_id, cluster.position.last_id)
-        .or_else(|| one_sided(source, cluster, surplus))
-        .or_else(|| {
-            // The consumer with the empty name may only stand for entries that `XNACK` had released.
-            let mut named_consumers = cluster.consumers().filter(|ours| !ours.name.is_empty());
-            let ours = named_consumers.find(|ours| source.consumer(ours.name).is_none())?;
-            Some(format!("{} {ONLY_IN_CLUSTER}", named("consumer", ours.name)))
-        })
-        .or_else(|| {
-            let mut pairs = source.pending(StreamId::ALL).zip(cluster.pending(StreamId::ALL));
-            pairs.find_map(|(one, other)| {
-                let difference = match source.consumer_name(one.consumer)
-                    == cluster.consumer_name(other.consumer)
-                {
-                    true => unequal("the delivery count", one.deliveries, other.deliveries)?,
-                    false => "the owner differs".to_owned(),
-                };
-                Some(format!("pending entry {}: {difference}", one.id))
-            })
-        })
+/// Accepts a consumer that only the source has. A read that finds nothing creates one, and Redis does not replicate that.
+fn groups(source: &GroupState, cluster: &GroupState) -> Option<String> {
+    unequal("the last delivered id", source.last_id, cluster.last_id).or_else(|| {
+        // The consumer with the empty name may only stand for entries that `XNACK` had released.
+        let ours = cluster.consumers.difference(&source.consumers).find(|name| !name.is_empty())?;
+        Some(format!("{} {ONLY_IN_CLUSTER}", named("consumer", ours)))
+    })
+}
+
+/// Compares the entries, or the pending entries of a `group` that both sides have.
+async fn stream_rows(
+    source: PagedValue<'_>,
+    cluster: PagedValue<'_>,
+    group: Option<&Bytes>,
+) -> anyhow::Result<Option<String>> {
+    let mut next = Some(StreamId::MIN);
+    while let Some(first) = next {
+        let theirs = source.stream_page(group, first, PAGE_ELEMENTS).await?;
+        let ours = cluster.stream_page(group, first, theirs.len().max(1)).await?;
+        let compared = ours.len().max(1);
+        if let Some(how) = (0..compared).find_map(|at| rows(theirs.get(at), ours.get(at))) {
+            let what = if group.is_some() { "pending entry" } else { "entry" };
+            return Ok(Some(format!("{what} {how}")));
+        }
+        next = ours.last().and_then(|(id, _)| id.successor());
+    }
+    Ok(None)
+}
+
+/// Compares the rows that follow equal ones. The text begins with an id.
+fn rows(
+    source: Option<&(StreamId, StreamRow)>,
+    cluster: Option<&(StreamId, StreamRow)>,
+) -> Option<String> {
+    use StreamRow::Pending;
+    let id = source.iter().chain(&cluster).map(|row| row.0).min()?;
+    let [source, cluster] =
+        [source, cluster].map(|row| row.filter(|row| row.0 == id).map(|row| &row.1));
+    match (source, cluster) {
+        (_, None) => Some(format!("{id} {ONLY_IN_SOURCE}")),
+        (None, _) => Some(format!("{id} {ONLY_IN_CLUSTER}")),
+        (
+            Some(Pending { owner, deliveries }),
+            Some(Pending { owner: our_owner, deliveries: ours }),
+        ) => match owner == our_owner {
+            true => Some(format!("{id}: {}", unequal("the delivery count", deliveries, ours)?)),
+            false => Some(format!("{id}: the owner differs")),
+        },
+        _ => (source != cluster).then(|| format!("{id} differs")),
+    }
 }

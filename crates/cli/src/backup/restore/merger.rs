@@ -3,14 +3,11 @@
 //! A merge only adds, so it loses no concurrent push or pop. One script adds a page and advances the key's field in the
 //! journal, so no page is added twice.
 
-use std::collections::HashSet;
-
 use anyhow::ensure;
 use bytes::Bytes;
 use raftcache_client::CallReply;
 use raftcache_core::shard::machine::ExportedEntry;
 use raftcache_core::types::{CollectionType, Database};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::journal::{
     UNKNOWN_VALUE, UNRECORDED_FIELD, digest_of, field_of, finished, is_recently_finished,
@@ -19,14 +16,11 @@ use super::journal::{
 use crate::backup::key_filter::JOURNAL_KEY;
 use crate::existing_keys::saved_value::SavedValue;
 use crate::existing_keys::script_runner::{Refused, UNEXPECTED, items};
-use crate::existing_keys::value_comparer::shared;
-use crate::existing_keys::{Comparison, KeyAction, KeyComparer, KeyDifference, ValueSummary};
+use crate::existing_keys::{
+    Comparison, KeyAction, KeyComparer, KeyDifference, MergeConflict, PagedValue, ValueSummary,
+    find_conflict,
+};
 use crate::redis_server::connection::command;
-
-/// Elements of the cluster's list in one read.
-const READ_ELEMENTS: usize = 2_048;
-/// Old elements whose hashes are held at once, in 4.5 MiB. The cluster's list is read once for so many.
-const HASHED_ELEMENTS: usize = 450_000;
 
 /// Adds a page to each key after the journal. Returns an empty text for each, or else why it has not.
 const ADD_PAGES: &str = "
@@ -218,11 +212,7 @@ impl Merger<'_> {
             || (merge.recorded.is_empty() && of == Some(CollectionType::Hash));
         if !is_unwritten {
             let lacks_elements = of == Some(CollectionType::List)
-                || self
-                    .comparer
-                    .compare_elements(&merge.entry.key, &merge.saved, false)
-                    .await?
-                    .is_some();
+                || self.comparer.compare_elements(&merge.entry.key, &merge.saved).await?.is_some();
             let why = format!(
                 "it may have had its old elements since an earlier restore; to merge it anyway, delete {JOURNAL_KEY} and choose only this key with --match"
             );
@@ -231,43 +221,14 @@ impl Merger<'_> {
             return Ok(false);
         }
         let KeyOutcome::Listed(key) = &*merge.outcome else { return Ok(true) };
-        let conflict = match of {
+        let live = PagedValue::Remote(&self.comparer.scripts, &merge.entry.key);
+        let conflict = match &key.conflict {
             _ if key.cluster.kind != key.saved.kind => return Ok(false),
-            _ if key.is_conflict_known => key.conflict.clone(),
-            Some(CollectionType::List) => self.shared_element(merge, key.cluster.size).await?,
-            Some(CollectionType::Set) => None,
-            _ => self.comparer.compare_elements(&merge.entry.key, &merge.saved, true).await?,
+            MergeConflict::Unchecked => find_conflict(&merge.saved, live, key.cluster.size).await?,
+            known => known.clone(),
         };
-        conflict.map_or(Ok(true), |why| Err(Refused(why).into()))
-    }
-
-    /// Such an element is an id that both sides have used, or an old one that the list has never lost.
-    async fn shared_element(
-        &self,
-        merge: &KeyMerge<'_>,
-        live_len: u64,
-    ) -> anyhow::Result<Option<String>> {
-        let list = merge.saved.collection().and_then(|value| value.list()).unwrap_or_default();
-        for first in (0..list.len()).step_by(HASHED_ELEMENTS) {
-            let ranks = first..list.len().min(first + HASHED_ELEMENTS);
-            let old: HashSet<u64> = list.range(ranks).map(xxh3_64).collect();
-            // The first read is short, because the elements may be long.
-            let (mut start, mut count) = (0, 16);
-            while start < live_len as usize {
-                let read = command!["LRANGE", start.to_string(), (start + count - 1).to_string()];
-                let found = self.comparer.scripts.read_page(&merge.entry.key, read).await?;
-                for reply in &found {
-                    if let CallReply::Value(element) = reply
-                        && old.contains(&xxh3_64(element))
-                    {
-                        return Ok(Some(shared(element)));
-                    }
-                }
-                start += if found.is_empty() { live_len as usize } else { found.len() };
-                count = READ_ELEMENTS.min(2 * found.len());
-            }
-        }
-        Ok(None)
+        let MergeConflict::Found(why) = conflict else { return Ok(true) };
+        Err(Refused(why).into())
     }
 
     /// The start of the journal's value while pages are left.
