@@ -1,11 +1,16 @@
 //! A restore over keys that the application has written since: the comparison, `--dry-run`, `--merge` and other names.
 
 use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use raftcache_client::{CallReply, Client};
+use raftcache_base::runtime::task::spawn;
+use raftcache_client::{CallReply, Client, Options};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::{Process, until};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::backup::{connect, redis};
 use crate::half_a_turn;
@@ -214,6 +219,79 @@ async fn a_killed_restore_is_repeated_without_the_queues_that_workers_have_empti
     }
     restore(&cluster, &backup, &["--merge", "--exclude", "{q}s*"], 1);
     assert_eq!(run(&cluster, &read).await, ":0 :5000 :0");
+}
+
+const JOB: &str = "the-only-job";
+
+/// Forwards a connection. If it `is_armed`, it empties the queue after the request with `JOB`, and loses the reply.
+async fn lose_reply(mut caller: TcpStream, addr: String, is_armed: Arc<AtomicBool>) {
+    let Ok(mut node) = TcpStream::connect(&addr).await else { return };
+    caller.set_nodelay(true).and(node.set_nodelay(true)).unwrap();
+    let ((mut requests, mut to_caller), (mut replies, mut to_node)) =
+        (caller.split(), node.split());
+    let forward_until_job = async {
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            let len = requests.read(&mut buffer).await.ok().filter(|len| *len > 0)?;
+            to_node.write_all(&buffer[..len]).await.ok()?;
+            let has_job = buffer[..len].windows(JOB.len()).any(|bytes| bytes == JOB.as_bytes());
+            if has_job && is_armed.swap(false, Ordering::SeqCst) {
+                return Some(());
+            }
+        }
+    };
+    let sent = tokio::select! {
+        sent = forward_until_job => sent,
+        _ = tokio::io::copy(&mut replies, &mut to_caller) => None,
+    };
+    if sent.is_some() {
+        let worker = Client::connect(Options::new([addr])).await.unwrap();
+        while worker.call(["DEL", "queue"]).await.unwrap() == CallReply::Integer(0) {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_whose_reply_was_lost_refills_no_queue() {
+    let _turn = half_a_turn().await;
+    let mut cluster =
+        ProcessCluster::prepare(Shape { nodes: 1, shards: 3, ..Shape::new("memory") });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = listener.local_addr().unwrap().to_string();
+    let config = fs::read_to_string(cluster.config(0)).unwrap();
+    fs::write(cluster.config(0), format!("{config}\n[advertise]\ngrpc = {proxy:?}\n")).unwrap();
+    let addr = std::mem::replace(&mut cluster.members[0].grpc, proxy);
+    let is_armed = Arc::new(AtomicBool::new(false));
+    let _proxy = spawn("proxy", {
+        let is_armed = Arc::clone(&is_armed);
+        async move {
+            while let Ok((caller, _)) = listener.accept().await {
+                spawn("link", lose_reply(caller, addr.clone(), Arc::clone(&is_armed)));
+            }
+        }
+    });
+    cluster.launch(0);
+    cluster.all_ready().await;
+    run(&cluster, &format!("RPUSH queue {JOB}\nRPUSH idle a\nSADD other a")).await;
+    let backup = cluster.dir.path().join("backup").to_str().unwrap().to_owned();
+    raftcache(&cluster, 0, &["backup", "create", &backup]);
+    for flags in [&[][..], &["--replace"]] {
+        run(&cluster, "FLUSHALL").await;
+        is_armed.store(true, Ordering::SeqCst);
+        let result = restore(&cluster, &backup, flags, 0);
+        assert!(!is_armed.load(Ordering::SeqCst), "no reply was lost");
+        assert_eq!(run(&cluster, "EXISTS queue\nDBSIZE").await, ":0 :2", "{flags:?}");
+        assert_eq!(result["written"], 3);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_queues_than_fit_one_write_are_replaced() {
+    let _turn = half_a_turn().await;
+    let (cluster, backup) =
+        backed_up_from(1, "EVAL \"for i = 1, 600 do redis.call('sadd', i, 1) end\" 0").await;
+    run(&cluster, "EVAL \"for i = 1, 600 do redis.call('sadd', i, 2) end\" 0").await;
+    assert_eq!(restore(&cluster, &backup, &["--replace"], 0)["written"], 600);
+    assert_eq!(restore(&cluster, &backup, &[], 0)["present"], 600);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

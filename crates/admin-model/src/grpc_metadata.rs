@@ -16,5 +16,9 @@ pub const GENERATION_METADATA: &str = "raftcache-generation";
 /// The metadata key that has a digit for each entry of a restore: 1 for a kept string, else 0.
 pub const KEPT_METADATA: &str = "raftcache-kept";
 
+/// The metadata key of a windowed request id of `RestorePieces`: `SESSION SEQUENCE` in decimal. A retry adds the
+/// milliseconds since the first attempt.
+pub const REQUEST_ID_METADATA: &str = "raftcache-request-id";
+
 /// The metadata key that has the `maxmemory-policy` of an import's source.
 pub const SOURCE_POLICY_METADATA: &str = "raftcache-source-policy";

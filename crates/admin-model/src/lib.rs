@@ -53,7 +53,7 @@ pub use gather::{ClusterStatus, NodeReport, gather_from};
 pub use gathered_slots::{GatherAdvice, LayoutSummary};
 pub use grpc_metadata::{
     CLOSED_METADATA, DATABASE_METADATA, GENERATION_METADATA, KEPT_METADATA, REPLACE_METADATA,
-    SOURCE_POLICY_METADATA,
+    REQUEST_ID_METADATA, SOURCE_POLICY_METADATA,
 };
 pub use hot_key_list::{HotKeyOrder, HotKeyRow, HotKeysPage};
 pub use import_needs::ImportNeeds;

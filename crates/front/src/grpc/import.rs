@@ -2,17 +2,20 @@
 
 use raftcache_admin_model::{
     CLOSED_METADATA, DATABASE_METADATA, GENERATION_METADATA, KEPT_METADATA, REPLACE_METADATA,
+    REQUEST_ID_METADATA,
 };
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
-use raftcache_core::types::{Database, Error, SLOTS, Value, ValueKind, compression};
+use raftcache_core::types::{
+    CallerRequestId, Database, Error, SLOTS, Sent, Value, ValueKind, compression,
+};
 use raftcache_service::{Import, Imported};
 use tonic::metadata::MetadataMap;
 
-use crate::validate::invalid;
+use crate::validate::{self, invalid};
 
 /// The generation that a restore has filled, if the metadata of `ShardRecover` names one.
 pub(super) fn generation(metadata: &MetadataMap) -> Result<Option<u32>, Error> {
@@ -59,7 +62,13 @@ pub(super) fn check(request: pb::RestoreRequest, metadata: &MetadataMap) -> Resu
     let entries =
         entries.into_iter().enumerate().map(|(at, message)| entry(message, database, is_kept(at)));
     let reaches_closed = metadata.contains_key(CLOSED_METADATA);
-    Ok(Import { entries: entries.collect(), now_unix_ms, replaces, reaches_closed })
+    Ok(Import {
+        entries: entries.collect(),
+        now_unix_ms,
+        replaces,
+        reaches_closed,
+        request_id: None,
+    })
 }
 
 /// # Errors
@@ -87,7 +96,7 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
 /// Checks a restore request whose values are pieces of collections, or compressed strings.
 ///
 /// # Errors
-/// Fails as `check` does. Also `InvalidArgument` for a malformed piece.
+/// Fails as `check` does. Also `InvalidArgument` for a malformed piece or request id.
 pub(super) fn check_pieces(
     request: pb::RestoreRequest,
     metadata: &MetadataMap,
@@ -104,7 +113,26 @@ pub(super) fn check_pieces(
             .map_err(|error| invalid("entries", format!("value {at} is no piece: {error}")))?;
         entry.form = ExportedForm::Piece;
     }
+    if let Some(given) = metadata.get(REQUEST_ID_METADATA) {
+        if import.entries.iter().any(|entry| entry.form != ExportedForm::Piece) {
+            return Err(invalid(REQUEST_ID_METADATA, "is only allowed for collections"));
+        }
+        let id = given.to_str().ok().and_then(request_id);
+        let malformed = || invalid(REQUEST_ID_METADATA, "must be SESSION SEQUENCE [AGE_MS]");
+        import.request_id = Some(id.ok_or_else(malformed)?);
+    }
     Ok(import)
+}
+
+fn request_id(text: &str) -> Option<CallerRequestId> {
+    let mut words = text.splitn(3, ' ');
+    let session = words.next()?.parse::<u128>().ok()?.to_be_bytes();
+    let id = validate::request_id(&session, words.next()?.parse().ok()?).ok()?;
+    let sent = match words.next() {
+        Some(ms) => Sent::Before { ms: ms.parse().ok()? },
+        None => Sent::First,
+    };
+    Some(CallerRequestId { id, sent, fingerprint: None })
 }
 
 pub(super) fn pieces_response(imported: Imported) -> pb::RestorePiecesResponse {
@@ -132,6 +160,7 @@ pub(super) fn response(imported: Imported) -> pb::RestoreResponse {
         written: imported.written,
         present: imported.present,
         present_at: imported.present_at,
+        forgotten_at: imported.forgotten_at,
         refused: imported.refused,
         refusal: text(imported.refusal),
         unfinished: imported.unfinished,
@@ -154,6 +183,14 @@ mod tests {
         assert_eq!((named("0"), named("15")), (Ok(0), Ok(15)));
         let refused = named("16").unwrap_err().to_string();
         assert_eq!(refused, "raftcache-database: must be a number from 0 to 15");
+    }
+
+    #[test]
+    fn a_request_id_has_an_age_only_in_a_retry() {
+        let sent = |text| request_id(text).map(|id| (id.id.session, id.id.sequence, id.sent));
+        assert_eq!(sent("7 1"), Some((7, 1, Sent::First)));
+        assert_eq!(sent("7 1 200"), Some((7, 1, Sent::Before { ms: 200 })));
+        assert_eq!(["", "7", "0 1", "7 x", "7 1 2 3"].map(sent), [None; 5]);
     }
 
     #[test]

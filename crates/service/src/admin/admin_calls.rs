@@ -147,7 +147,10 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
         self.inner.wait_until_serving(deadline).await?;
-        Ok(self.inner.import(import, deadline).await)
+        match import.request_id.filter(|_| !import.entries.is_empty()) {
+            Some(id) => Box::pin(self.inner.import_once(import, id, deadline)).await,
+            None => Ok(self.inner.import(import, deadline).await),
+        }
     }
 
     async fn import_keys(

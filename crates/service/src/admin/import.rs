@@ -19,8 +19,8 @@ use raftcache_core::types::database::key_in_slot;
 use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Database, Error, Fill, FillAnswer, GetOrFill, Inspect, Outcome,
-    Query, Reason, RequestLimits, Resource, ShardAnswer, ShardOp,
+    Answer, CallerRequestId, Command, Consistency, Database, Error, Fill, FillAnswer, GetOrFill,
+    Inspect, Outcome, Query, Reason, RequestLimits, Resource, ShardAnswer, ShardOp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -49,9 +49,11 @@ pub struct Import {
     pub replaces: bool,
     /// Also writes to closed shards, which the caller is filling.
     pub reaches_closed: bool,
+    /// Only for pieces. The import is then one attempt, which the caller repeats as a whole if it fails (INV-6).
+    pub request_id: Option<CallerRequestId>,
 }
 
-/// The result of an import. Each entry is counted once, or is in `unfinished` or `incomplete`.
+/// The result of an import. Each entry is counted once, or is in `unfinished`, `forgotten_at` or `incomplete`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Imported {
     /// Keys that were written.
@@ -64,15 +66,19 @@ pub struct Imported {
     pub refused: u64,
     /// The reason for one of them.
     pub refusal: Option<Error>,
-    /// Positions of the entries for which time ran out, or whose outcome is unknown.
+    /// Positions of the entries for which time ran out, or whose outcome is unknown. Under a request id: of those that were
+    /// not written, and need smaller requests.
     pub unfinished: Vec<u32>,
-    /// The reason, if there are any. Its outcome is `Unknown` if that of any entry is.
+    /// The reason, unless there is a request id. Its outcome is `Unknown` if that of any entry is.
     pub unfinished_because: Option<Error>,
+    /// Positions of the entries that an earlier attempt under the request id may have written.
+    pub forgotten_at: Vec<u32>,
     /// Positions of the pieces whose collections are not stored yet, each with the number of the piece that is needed.
     pub incomplete: Vec<(u32, u64)>,
 }
 
 /// An entry that is not imported yet.
+#[derive(Clone)]
 struct QueuedImport {
     position: u32,
     entry: ExportedEntry,
@@ -89,6 +95,18 @@ struct QueuedImport {
 type Attempted = Vec<(QueuedImport, Result<ImportEffect, Error>)>;
 
 impl QueuedImport {
+    fn all(Import { entries, replaces, reaches_closed, .. }: Import) -> Vec<Self> {
+        Vec::from_iter(entries.into_iter().zip(0..).map(|(entry, position)| QueuedImport {
+            position,
+            entry,
+            relative: false,
+            alone: false,
+            token: None,
+            replaces,
+            reaches_closed,
+        }))
+    }
+
     /// Only a fill stores a soft expiry and a cost. The cost matters only to a value that is ever refreshed.
     fn needs_fill(&self) -> bool {
         let ExportedEntry { stale_at_ms, expire_at_ms, cost_ms, .. } = self.entry;
@@ -126,13 +144,16 @@ impl QueuedImport {
         match error.reason {
             Reason::NoWallTime => self.relative = true,
             Reason::OutdatedToken => self.token = None,
-            Reason::DeadlineBeforePropose => {}
-            _ if error.retryable() => {}
+            _ if is_transient(error) => {}
             _ if self.alone || self.needs_fill() => return false,
             _ => self.alone = true,
         }
         true
     }
+}
+
+fn is_transient(error: &Error) -> bool {
+    error.retryable() || error.reason == Reason::DeadlineBeforePropose
 }
 
 /// The key under which a collection is uploaded before it replaces `key`. It has the same slot and database.
@@ -181,19 +202,10 @@ impl<G: LocalGroup> Inner<G> {
         let began = now();
         // An attempt that starts later is likely to be cut off by the deadline, with an unknown outcome.
         let retry_until = began + deadline.saturating_duration_since(began) * 3 / 4;
-        let pending = import.entries.into_iter().zip(0..).map(|(entry, position)| QueuedImport {
-            position,
-            entry,
-            relative: false,
-            alone: false,
-            token: None,
-            replaces: import.replaces,
-            reaches_closed: import.reaches_closed,
-        });
-        let mut pending: Vec<QueuedImport> = pending.collect();
+        let (began_unix_ms, mut pending) = (import.now_unix_ms, QueuedImport::all(import));
         let mut imported = Imported::default();
         loop {
-            let now_unix_ms = import.now_unix_ms.saturating_add(millis(now() - began));
+            let now_unix_ms = began_unix_ms.saturating_add(millis(now() - began));
             let attempted = self.attempt_all(pending, now_unix_ms, deadline).await;
             let mut last_error = None;
             pending = Vec::new();
@@ -214,6 +226,68 @@ impl<G: LocalGroup> Inner<G> {
         }
     }
 
+    /// Imports pieces as one pipeline, because a request id allows a shard only one write. A refusal may concern another
+    /// entry, so it only counts for a single one.
+    ///
+    /// # Errors
+    /// If the caller has to repeat the request under the same id.
+    pub(crate) async fn import_once(
+        &self,
+        import: Import,
+        mut id: CallerRequestId,
+        deadline: Instant,
+    ) -> Result<Imported, Error> {
+        let (now_unix_ms, mut batch) = (import.now_unix_ms, QueuedImport::all(import));
+        let rest = batch.split_off(self.batch_max(&batch).min(batch.len()));
+        let unfinished = rest.iter().map(|entry| entry.position).collect();
+        let mut imported = Imported { unfinished, ..Imported::default() };
+        let mut attempted = self.attempt_sets(batch, now_unix_ms, Some(id), deadline).await;
+        if let [(entry, Err(Error { reason: Reason::NoWallTime, .. }))] = &attempted[..] {
+            // A replacement is a transaction, and the shard remembers the refusal of its step.
+            id.id.session ^= u128::from(entry.replaces);
+            let relative = vec![QueuedImport { relative: true, ..entry.clone() }];
+            attempted = self.attempt_sets(relative, now_unix_ms, Some(id), deadline).await;
+        }
+        let is_single = attempted.len() == 1;
+        let is_rejected = |error: &Error| error.outcome() == Outcome::Rejected;
+        let has_no_effect = attempted.iter().all(|(_, it)| it.as_ref().is_err_and(is_rejected));
+        for (entry, result) in attempted {
+            let error = match result {
+                Err(Error { reason: Reason::SessionExpired, .. }) => {
+                    imported.forgotten_at.push(entry.position);
+                    continue;
+                }
+                // An earlier attempt may have written the entry. Only `NoWallTime` proves that none has.
+                Err(error)
+                    if !is_rejected(&error)
+                        || (is_transient(&error) && error.reason != Reason::NoWallTime) =>
+                {
+                    error
+                }
+                Err(error) if !is_single && error.reason != Reason::WrongKind => {
+                    imported.unfinished.push(entry.position);
+                    continue;
+                }
+                result => match imported.count(QueuedImport { alone: true, ..entry }, result) {
+                    Some((_, error)) => error,
+                    None => continue,
+                },
+            };
+            return Err(match has_no_effect || !is_rejected(&error) {
+                true => error,
+                false => Reason::Lost { detail: error.to_string() }.into(),
+            });
+        }
+        Ok(imported)
+    }
+
+    /// How many of these entries fit one pipeline.
+    fn batch_max(&self, entries: &[QueuedImport]) -> usize {
+        let steps_each =
+            if entries.iter().any(|entry| entry.replaces) { STEPS_OF_STAGED } else { 1 };
+        (self.batch_steps_max() / steps_each).max(1)
+    }
+
     /// The most steps of one pipeline that the node sends for an operator.
     pub(super) fn batch_steps_max(&self) -> usize {
         let options = &self.dispatcher.options;
@@ -228,15 +302,13 @@ impl<G: LocalGroup> Inner<G> {
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
-        let steps_each =
-            if pending.iter().any(|entry| entry.replaces) { STEPS_OF_STAGED } else { 1 };
-        let batch_max = (self.batch_steps_max() / steps_each).max(1);
+        let batch_max = self.batch_max(&pending);
         let (mut attempts, mut batch, mut plain_bytes) = (Vec::new(), Vec::new(), 0);
         for entry in pending {
             if entry.needs_fill() {
                 attempts.push(self.attempt_fill(entry, now_unix_ms, deadline).boxed());
             } else if entry.alone {
-                attempts.push(self.attempt_sets(vec![entry], now_unix_ms, deadline).boxed());
+                attempts.push(self.attempt_sets(vec![entry], now_unix_ms, None, deadline).boxed());
             } else {
                 plain_bytes += entry.entry.value.plain_len();
                 batch.push(entry);
@@ -245,11 +317,11 @@ impl<G: LocalGroup> Inner<G> {
             if batch.len() == batch_max || plain_bytes >= TRANSACTION_BYTES_MAX {
                 plain_bytes = 0;
                 let batch = std::mem::take(&mut batch);
-                attempts.push(self.attempt_sets(batch, now_unix_ms, deadline).boxed());
+                attempts.push(self.attempt_sets(batch, now_unix_ms, None, deadline).boxed());
             }
         }
         if !batch.is_empty() {
-            attempts.push(self.attempt_sets(batch, now_unix_ms, deadline).boxed());
+            attempts.push(self.attempt_sets(batch, now_unix_ms, None, deadline).boxed());
         }
         stream::iter(attempts).buffered(IN_FLIGHT_MAX).concat().await
     }
@@ -258,21 +330,26 @@ impl<G: LocalGroup> Inner<G> {
         &self,
         batch: Vec<QueuedImport>,
         now_unix_ms: u64,
+        request_id: Option<CallerRequestId>,
         deadline: Instant,
     ) -> Attempted {
         let mut writes = Vec::from_iter(batch.iter().map(|entry| entry.commands(now_unix_ms)));
         let reaches_closed = batch.iter().all(|entry| entry.reaches_closed);
+        let execute = |operation| {
+            let request = Request { request_id, ..Request::internal(operation, deadline) };
+            self.execute_request(request, reaches_closed)
+        };
         // The largest piece exceeds the limit of a request with several operations.
         let results = if let [only] = &batch[..]
             && only.entry.form == ExportedForm::Piece
             && !only.replaces
         {
             let piece = writes[0].remove(0);
-            let answer = self.execute_unchanged(piece.into(), reaches_closed, deadline).await;
+            let answer = execute(piece.into()).await;
             vec![effect(answer.and_then(Response::into_shard))]
         } else {
             let (operation, counts) = pipeline(writes);
-            let response = self.execute_unchanged(operation, reaches_closed, deadline).await;
+            let response = execute(operation).await;
             let results = response.and_then(|response| effects(response, &counts));
             results.unwrap_or_else(|error| vec![Err(error); counts.len()])
         };
@@ -341,11 +418,18 @@ impl<G: LocalGroup> Inner<G> {
         reaches_closed: bool,
         deadline: Instant,
     ) -> Result<Response, Error> {
+        self.execute_request(Request::internal(operation, deadline), reaches_closed).await
+    }
+
+    async fn execute_request(
+        &self,
+        request: Request,
+        reaches_closed: bool,
+    ) -> Result<Response, Error> {
         let RequestLimits { value_bytes: value_max, request_bytes: request_max, .. } =
             RequestLimits::CEILING;
         let limits = Limits { value_max, request_max, ttl_max: Duration::MAX, ..Limits::default() };
         let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.dispatcher.options.cache };
-        let request = Request::internal(operation, deadline);
         self.execute_with(request, (&limits, &cache), None, reaches_closed).await
     }
 }

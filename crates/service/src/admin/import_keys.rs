@@ -1,4 +1,4 @@
-//! Writes a batch of `raftcache import`. Unlike a restore it can overwrite keys, so it is one attempt under the caller's
+//! Writes a batch of `raftcache import`. It can overwrite keys, so it is one attempt under the caller's
 //! request id, and the caller retries (INV-6).
 
 use std::time::Duration;

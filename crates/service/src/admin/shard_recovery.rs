@@ -295,7 +295,13 @@ impl<G: LocalGroup> Inner<G> {
             entries.retain(|entry| lost.contains(slot_of(&entry.key)));
             let hashes = Vec::from_iter(entries.iter().map(|entry| xxh3_64(&entry.key)));
             let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
-            let import = Import { entries, now_unix_ms, replaces: false, reaches_closed: true };
+            let import = Import {
+                entries,
+                now_unix_ms,
+                replaces: false,
+                reaches_closed: true,
+                request_id: None,
+            };
             let Some(imported) = self.import_portion(import, reserve, deadline).await? else {
                 break;
             };

@@ -31,7 +31,13 @@ fn entry(key: &str, value_bytes: usize, expire_at_ms: Option<u64>) -> ExportedEn
 }
 
 async fn import(pair: &Pair, entries: Vec<ExportedEntry>) -> Imported {
-    let import = Import { entries, now_unix_ms: NOW_MS, replaces: false, reaches_closed: false };
+    let import = Import {
+        entries,
+        now_unix_ms: NOW_MS,
+        replaces: false,
+        reaches_closed: false,
+        request_id: None,
+    };
     pair.nodes[0].import(import, now() + Duration::from_secs(10)).await.unwrap()
 }
 

@@ -183,6 +183,7 @@ async fn a_limit_meets_every_key_of_a_command_but_no_restore() {
                 now_unix_ms: 0,
                 replaces: false,
                 reaches_closed: false,
+                request_id: None,
             },
             deadline,
         )

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::{
-    CLOSED_METADATA, DATABASE_METADATA, KEPT_METADATA, REPLACE_METADATA, StatusPage,
+    CLOSED_METADATA, DATABASE_METADATA, KEPT_METADATA, REPLACE_METADATA, REQUEST_ID_METADATA,
+    StatusPage,
 };
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
@@ -24,6 +25,7 @@ use tonic::{Code, Request, Status};
 use super::checkpoint::{Checkpoints, EarlierWrite, Position};
 use super::journal::queue_value;
 use super::present_keys::PresentKeys;
+use super::request_ids::{BatchId, RequestIds};
 use super::totals::Restored;
 use crate::backup::connections::{Connections, NodeConnection, REFUSALS, describe};
 use crate::backup::destination::Destination;
@@ -55,12 +57,30 @@ pub(super) struct ImportMode {
     pub reaches_closed: bool,
 }
 
+/// The entries of one request. Only queues get an id, at their first attempt.
+#[derive(PartialEq, Debug)]
+struct Batch {
+    entries: Entries,
+    id: Option<BatchId>,
+}
+
+impl Batch {
+    fn new(entries: Entries) -> Self {
+        Batch { entries, id: None }
+    }
+
+    fn halves(mut entries: Entries) -> impl Iterator<Item = Self> {
+        let second = entries.split_off(entries.len() / 2);
+        [entries, second].into_iter().filter(|half| !half.is_empty()).map(Batch::new)
+    }
+}
+
 /// The entries of an answered request that are not counted yet.
 #[derive(Default, PartialEq, Debug)]
 struct Uncounted {
     present: Entries,
-    /// Some of `present` were written or refused instead.
-    is_mixed: bool,
+    /// The node cannot tell whether these were written.
+    in_doubt: Entries,
     /// Why the request failed.
     failure: Option<String>,
 }
@@ -68,19 +88,20 @@ struct Uncounted {
 /// Counts the answer to a request. Adds the entries that have to be sent again to `retries`.
 fn count(
     restored: &mut Restored,
-    mut entries: Entries,
+    Batch { entries, id }: Batch,
     answer: Result<pb::RestoreResponse, Status>,
-    retries: &mut VecDeque<Entries>,
+    retries: &mut VecDeque<Batch>,
 ) -> Uncounted {
     match answer {
         Ok(mut answer) => {
             // A node of 0.1.5 does not tell which keys exist, so the comparison counts all.
-            let is_untold = answer.present > 0 && answer.present_at.is_empty();
-            let is_mixed = is_untold && answer.written + answer.refused > 0;
-            if is_untold {
+            if answer.present > 0 && answer.present_at.is_empty() {
                 let positions = 0..entries.len() as u32;
-                answer.present_at =
-                    positions.filter(|at| !answer.unfinished.contains(at)).collect();
+                let finished = positions.filter(|at| !answer.unfinished.contains(at)).collect();
+                match answer.written + answer.refused {
+                    0 => answer.present_at = finished,
+                    _ => answer.forgotten_at = finished,
+                }
                 (answer.written, answer.refused) = (0, 0);
             }
             restored.written += answer.written;
@@ -91,22 +112,28 @@ fn count(
             let pick = |positions: &[u32]| -> Entries {
                 positions.iter().filter_map(|at| entries.get(*at as usize)).cloned().collect()
             };
-            let failure = (!answer.unfinished.is_empty()).then_some(answer.unfinished_because);
-            retries.extend(failure.is_some().then(|| pick(&answer.unfinished)));
-            Uncounted { present: pick(&answer.present_at), is_mixed, failure }
+            let failure = Some(answer.unfinished_because).filter(|why| !why.is_empty());
+            match failure {
+                Some(_) => retries.push_back(Batch::new(pick(&answer.unfinished))),
+                None => retries.extend(Batch::halves(pick(&answer.unfinished))),
+            }
+            Uncounted {
+                present: pick(&answer.present_at),
+                in_doubt: pick(&answer.forgotten_at),
+                failure,
+            }
         }
         // The message is longer than the node's `clients.message_max`.
         Err(status) if status.code() == Code::OutOfRange => {
             if entries.len() > 1 {
-                let second = entries.split_off(entries.len() / 2);
-                retries.extend([entries, second]);
+                retries.extend(Batch::halves(entries));
             } else {
                 restored.lose(format!("{} (clients.message_max)", status.message()));
             }
             Uncounted::default()
         }
         Err(status) => {
-            retries.push_back(entries);
+            retries.push_back(Batch { entries, id });
             Uncounted { failure: Some(describe(&status)), ..Uncounted::default() }
         }
     }
@@ -116,6 +143,7 @@ pub(super) struct Importer<'a, 'p> {
     pub connections: &'a Connections<'a>,
     pub node: NodeConnection,
     pub mode: ImportMode,
+    pub request_ids: RequestIds,
     pub destination: &'a Destination,
     pub present_keys: PresentKeys,
     pub checkpoints: &'a mut Checkpoints,
@@ -347,20 +375,12 @@ impl Importer<'_, '_> {
         absent.with_context(|| self.stopped() + ", run it again")
     }
 
-    /// Returns the entries to send again, because their keys have gone since, as a queue that a worker has emptied.
-    async fn settle_present(
-        &mut self,
-        entries: Entries,
-        is_mixed: bool,
-    ) -> anyhow::Result<Entries> {
-        if !is_mixed {
-            return self.settle(entries).await;
-        }
+    /// Names the absent keys instead of writing them, because a worker may have emptied them.
+    async fn settle_in_doubt(&mut self, entries: Entries) -> anyhow::Result<()> {
         entries.iter().for_each(|entry| self.present_keys.written_queues.note_retry(entry));
         let gone = self.settle(entries).await?;
-        let why = "a node of 0.1.5 does not tell whether it was written before it was removed";
-        self.present_keys.list_absent(gone, KeyAction::Left, why, &mut self.restored)?;
-        Ok(Vec::new())
+        let why = "the node cannot tell whether it was written before it was removed";
+        self.present_keys.list_absent(gone, KeyAction::Left, why, &mut self.restored)
     }
 
     /// Sends the pieces that the shard asks for, until the key is counted. A queue has the `ends` of its step.
@@ -379,11 +399,13 @@ impl Importer<'_, '_> {
             match pieces.piece(number) {
                 Ok(piece) => {
                     // The key arrives with its last piece.
-                    if let Some(ends) = ends.filter(|_| pieces.is_done()) {
+                    let ends = ends.filter(|_| pieces.is_done());
+                    if let Some(ends) = ends {
                         self.begin_step(ends).await?;
                     }
                     let batch = std::iter::once(vec![entry.with_piece(piece)]);
-                    needed = self.import(batch, Some(entry), false, parts_left).await?.pop();
+                    needed =
+                        self.import(batch, Some(entry), ends.is_some(), parts_left).await?.pop();
                 }
                 Err(error) => self.restored.lose(error.to_string()),
             }
@@ -400,25 +422,27 @@ impl Importer<'_, '_> {
         has_queues: bool,
         parts_left: usize,
     ) -> anyhow::Result<Vec<u64>> {
+        self.request_ids.release_all();
         let mut needed = Vec::new();
         let (mut in_flight, mut retries) = (FuturesUnordered::new(), VecDeque::new());
         let mut progressed_at = now();
         loop {
             let done = self.restored.done();
             while in_flight.len() < IN_FLIGHT_MAX {
-                let entries = match retries.pop_front() {
-                    Some(entries) => entries,
-                    None => match batches.next() {
+                let mut batch = match retries.pop_front() {
+                    Some(batch) => batch,
+                    None => Batch::new(match batches.next() {
                         Some(entries) if whole.is_some() => entries,
                         Some(entries) => self.prepare(entries, has_queues).await?,
                         None => break,
-                    },
+                    }),
                 };
-                if !entries.is_empty() {
-                    in_flight.push(send(self.node.clone(), entries, self.mode));
+                if !batch.entries.is_empty() {
+                    batch.id = batch.id.or_else(|| has_queues.then(|| self.request_ids.issue()));
+                    in_flight.push(send(self.node.clone(), batch, self.mode));
                 }
             }
-            let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(needed) };
+            let Some((addr, batch, answer)) = in_flight.next().await else { return Ok(needed) };
             let answer = answer.map(|(counts, next_pieces)| {
                 needed.extend(next_pieces);
                 counts
@@ -426,17 +450,22 @@ impl Importer<'_, '_> {
             if let Some(denial) = answer.as_ref().err().and_then(|status| denial(&addr, status)) {
                 return Err(anyhow::Error::from(denial).context(self.stopped()));
             }
-            let Uncounted { present, is_mixed, failure } =
-                count(&mut self.restored, entries, answer, &mut retries);
-            for entry in failure.as_ref().and(retries.back()).into_iter().flatten() {
+            let Uncounted { present, in_doubt, failure } =
+                count(&mut self.restored, batch, answer, &mut retries);
+            for entry in failure.as_ref().and(retries.back()).into_iter().flat_map(|it| &it.entries)
+            {
                 self.present_keys.written_queues.note_retry(entry);
             }
-            let whole_entry =
-                whole.filter(|_| !present.is_empty()).map(|entry| vec![entry.clone()]);
-            let gone = self.settle_present(whole_entry.unwrap_or(present), is_mixed).await?;
+            let with_whole_values = |some: Entries| match whole {
+                Some(entry) if !some.is_empty() => vec![entry.clone()],
+                _ => some,
+            };
+            self.settle_in_doubt(with_whole_values(in_doubt)).await?;
+            // These keys were removed since the request found them, so they are sent again.
+            let gone = self.settle(with_whole_values(present)).await?;
             let has_gone = !gone.is_empty();
             needed.extend(whole.filter(|_| has_gone).map(|_| 0));
-            retries.extend((has_gone && whole.is_none()).then_some(gone));
+            retries.extend((has_gone && whole.is_none()).then(|| Batch::new(gone)));
             if self.restored.done() > done {
                 progressed_at = now();
             }
@@ -469,7 +498,7 @@ pub(super) async fn accepts_restore(
     node: NodeConnection,
     _: StatusPage,
 ) -> Result<NodeConnection, String> {
-    match send(node.clone(), Vec::new(), ImportMode::default()).await.2 {
+    match send(node.clone(), Batch::new(Vec::new()), ImportMode::default()).await.2 {
         Ok(_) => Ok(node),
         // Every node would deny it. The next call ends the command with that error.
         Err(status) if status.code() == Code::PermissionDenied => Ok(node),
@@ -487,17 +516,21 @@ pub(in crate::backup) fn request_in<T>(database: Database, message: T) -> Reques
     request
 }
 
-/// Returns the node's address and the entries with the answer: the counts, and the pieces that are needed next.
+/// Returns the node's address and the batch with the answer: the counts, and the pieces that are needed next.
 async fn send(
     node: NodeConnection,
-    entries: Entries,
+    Batch { entries, mut id }: Batch,
     mode: ImportMode,
-) -> (String, Entries, Result<(pb::RestoreResponse, Vec<u64>), Status>) {
+) -> (String, Batch, Result<(pb::RestoreResponse, Vec<u64>), Status>) {
     let now_unix_ms = cluster_clock::now_ms();
     let message =
         pb::RestoreRequest { entries: entries.iter().map(message).collect(), now_unix_ms };
     let (database, is_string) = entries.first().map_or((Database::ZERO, true), request_kind);
     let mut request = request_in(database, message);
+    if let Some(id) = &mut id {
+        let text = id.attempt().parse().expect("digits are ASCII");
+        request.metadata_mut().insert(REQUEST_ID_METADATA, text);
+    }
     if mode.replace {
         request.metadata_mut().insert(REPLACE_METADATA, 1_u16.into());
     }
@@ -517,7 +550,7 @@ async fn send(
             Ok((counts.ok_or_else(|| Status::internal("the answer has no counts"))?, next_pieces))
         })
     };
-    (node.addr, entries, answer)
+    (node.addr, Batch { entries, id }, answer)
 }
 
 fn message(entry: &ExportedEntry) -> pb::RestoreEntry {
@@ -560,23 +593,29 @@ mod tests {
             ..Default::default()
         };
         let of_old_node = pb::RestoreResponse { present_at: Vec::new(), ..partly.clone() };
-        let too_long = || Err(Status::out_of_range("too long"));
-        for (sent, answer, present, failure) in [
-            (&[0, 1, 2, 3][..], Ok(partly), &[2][..], Some("overloaded")),
-            (&[0, 1, 2, 3], Ok(of_old_node), &[0, 2], Some("overloaded")),
-            (&[4], Err(Status::unavailable("reset")), &[], Some("reset")),
-            (&[5, 6, 7], too_long(), &[], None),
-            (&[8], too_long(), &[], None),
+        let split = pb::RestoreResponse {
+            unfinished: vec![0, 1],
+            forgotten_at: vec![2],
+            ..Default::default()
+        };
+        let (id, too_long) =
+            (Some(RequestIds::default().issue()), || Err(Status::out_of_range("too long")));
+        for (sent, answer, present, in_doubt, failure) in [
+            (&[0, 1, 2, 3][..], Ok(partly), &[2][..], &[][..], Some("overloaded")),
+            (&[0, 1, 2, 3], Ok(of_old_node), &[], &[0, 2], Some("overloaded")),
+            (&[0, 1, 2], Ok(split), &[], &[2], None),
+            (&[5, 6, 7], too_long(), &[], &[], None),
+            (&[8], too_long(), &[], &[], None),
+            (&[4], Err(Status::unavailable("reset")), &[], &[], Some("reset")),
         ] {
-            let is_mixed = present.len() == 2;
-            let left = Uncounted {
-                present: entries(present),
-                is_mixed,
-                failure: failure.map(str::to_owned),
-            };
-            assert_eq!(count(&mut restored, entries(sent), answer, &mut retries), left);
+            let (present, in_doubt) = (entries(present), entries(in_doubt));
+            let left = Uncounted { present, in_doubt, failure: failure.map(str::to_owned) };
+            let batch = Batch { entries: entries(sent), id };
+            assert_eq!(count(&mut restored, batch, answer, &mut retries), left);
         }
-        assert_eq!(retries, [&[1, 3][..], &[1, 3], &[4], &[5], &[6, 7]].map(entries));
+        assert_eq!(retries.pop_back(), Some(Batch { entries: entries(&[4]), id }));
+        let others = [&[1, 3][..], &[1, 3], &[0], &[1], &[5], &[6, 7]];
+        assert_eq!(retries, others.map(entries).map(Batch::new));
         assert_eq!((restored.written, restored.refused), (1, 1));
         assert!(restored.text().ends_with("1 are LOST: too long (clients.message_max)\n"));
     }

@@ -3,13 +3,14 @@
 //!
 //! The `importer` writes each key only if it is absent. It passes the others to `present_keys`, which compares them, and
 //! with `--merge` hands them to the `merger`. The `journal` keeps a repeated merge from adding elements twice, and a
-//! `checkpoint` does that for an interrupted restore.
+//! `checkpoint` does that for an interrupted restore, and `request_ids` for a request whose reply was lost.
 
 mod checkpoint;
 mod importer;
 mod journal;
 mod merger;
 mod present_keys;
+mod request_ids;
 mod totals;
 
 use std::process::ExitCode;
@@ -25,6 +26,7 @@ use self::importer::{ImportMode, Importer, accepts_restore};
 use self::journal::WrittenQueues;
 use self::merger::MergeEnd;
 use self::present_keys::PresentKeys;
+use self::request_ids::RequestIds;
 use self::totals::Restored;
 use super::changes::{Changes, Replayed, RestoreTime, replay};
 use super::closed_shards::ClosedShards;
@@ -170,6 +172,7 @@ async fn restore(
         connections: &connections,
         node: node.clone(),
         mode: ImportMode { replace, reaches_closed: !closed.is_empty() },
+        request_ids: RequestIds::default(),
         destination,
         present_keys,
         checkpoints: &mut checkpoints,
