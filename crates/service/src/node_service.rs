@@ -8,15 +8,12 @@ use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::sampler::Sampler;
 use raftcache_base::transport::PeerRefusal;
-use raftcache_core::types::{
-    Command, Consistency, Error, GroupId, NodeId, Query, Reason, Reply, ShardId, ShardOp,
-};
+use raftcache_core::types::{Command, Consistency, Error, GroupId, NodeId, Query, Reply, ShardId};
 use raftcache_raft::shard_group::ShardGroup;
 
 use crate::feed::FeedHub;
 use crate::forward::spread;
 use crate::hot_keys::HotKeys;
-use crate::request::Caller;
 use crate::{Admin, Admission, Coordinator, Registry, Service, ServiceParts};
 
 pub type SharedService = Arc<dyn NodeService>;
@@ -137,12 +134,7 @@ impl NodeService for Service<ShardGroup> {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        let operation = ShardOp::Read { query, consistency };
-        match self.inner.dispatcher.ask_shard(shard, operation, Caller::internal(deadline)).await {
-            Ok(_) => Ok(true),
-            Err(Error { reason: Reason::NotOwner { .. }, .. }) => Ok(false),
-            Err(error) => Err(error),
-        }
+        self.inner.dispatcher.serves_slots(shard, query, consistency, deadline).await
     }
 
     fn handle_forward(

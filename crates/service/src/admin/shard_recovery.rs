@@ -24,7 +24,8 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::limits::LOCKS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Error, Generation, Lock, Reason, ReplicaId, Reply, ShardAnswer, ShardId, SlotSet,
+    Command, Consistency, Error, Generation, Lock, Query, Reason, ReplicaId, Reply, ShardAnswer,
+    ShardId, Size, SlotSet,
 };
 use raftcache_storage::tier;
 use xxhash_rust::xxh3::xxh3_64;
@@ -209,23 +210,22 @@ impl<G: LocalGroup> Inner<G> {
         Ok(refused)
     }
 
-    /// Gives the survivor's request ids to the shards that have its slots now.
+    /// Gives the survivor's request ids to the shards that have its slots now. A later migration takes the ids along.
     async fn inherit_ids(
         &self,
         survivor: &Machine,
         lost: &SlotSet,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let table = self.dispatcher.router.table();
-        if !table.level.has_caller_ids() {
-            return Ok(());
-        }
-        for shard in BTreeSet::from_iter(lost.iter().filter_map(|slot| table.owner(slot))) {
-            let slots: SlotSet =
-                lost.iter().filter(|slot| table.owner(*slot) == Some(shard)).collect();
+        let (dispatcher, mut left) = (&*self.dispatcher, lost.clone());
+        loop {
+            let (seen, table) = (dispatcher.router.seen(), dispatcher.router.table());
+            let owner = left.iter().find_map(|slot| table.owner(slot));
+            let Some(shard) = owner.filter(|_| table.level.has_caller_ids()) else { return Ok(()) };
+            let slots = left.intersection(&table.owned_by(shard));
             let mut commands = survivor.ids_to_inherit(&slots).peekable();
             while commands.peek().is_some() {
-                let send = |command| self.dispatcher.run_internal(shard, command, deadline);
+                let send = |command| dispatcher.run_internal(shard, command, deadline);
                 let sent = Vec::from_iter(commands.by_ref().take(ID_COMMANDS_MAX).map(send));
                 for reply in join_all(sent).await {
                     if reply? != Reply::Done {
@@ -233,8 +233,18 @@ impl<G: LocalGroup> Inner<G> {
                     }
                 }
             }
+            // Slots that are fenced or gone by now may have left without the ids. None leave a closed shard.
+            let query = Query::Size(Size::of(slots.clone()));
+            if table.awaits_recovery(shard)
+                || dispatcher
+                    .serves_slots(shard, query, Consistency::Linearizable, deadline)
+                    .await?
+            {
+                left.remove_all(&slots);
+            } else {
+                dispatcher.wait_for_migration(seen, deadline).await?;
+            }
         }
-        Ok(())
     }
 
     /// Opens the generation that has got all keys, if it is closed. Fails if the shard has lost them again.

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Command, Database, Error, Flush, FlushTarget, Outcome, Reason, Reply, ShardAnswer, ShardId,
-    ShardOp, Slot, SlotSet,
+    Command, Consistency, Database, Error, Flush, FlushTarget, Outcome, Query, Reason, Reply,
+    ShardAnswer, ShardId, ShardOp, Slot, SlotSet,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -131,7 +131,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     ///
     /// # Errors
     /// `NotOwner` if the deadline has passed.
-    async fn wait_for_migration(
+    pub(crate) async fn wait_for_migration(
         &self,
         seen: RoutingVersion,
         deadline: Instant,
@@ -154,6 +154,19 @@ impl<G: LocalGroup> Dispatcher<G> {
             ShardAnswer::Written(reply) => Ok(reply),
             _ => Err(ShardAnswer::mismatch()),
         }
+    }
+
+    /// See `NodeService::serves_slots`.
+    pub(crate) async fn serves_slots(
+        &self,
+        shard: ShardId,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let operation = ShardOp::Read { query, consistency };
+        let answer = self.ask_shard(shard, operation, Caller::internal(deadline)).await;
+        if has_moved(&answer) { Ok(false) } else { answer.map(|_| true) }
     }
 
     pub(crate) async fn ask_shard(

@@ -157,7 +157,7 @@ impl CallerIds {
         (0..BUCKETS).for_each(|bucket| self.hashes.remove(bucket, has_left));
     }
 
-    /// Adds the ids of slots that migrated here. `theirs` is the source's time at its fence.
+    /// Adds the ids of slots that migrated here, or of a survivor. `theirs` is the source's time at its fence.
     pub fn merge(
         &mut self,
         sections: impl Iterator<Item = IdSection>,
@@ -190,6 +190,9 @@ impl CallerIds {
             }
         }
         for (bucket, new) in hashes.into_iter().enumerate() {
+            if let Some(outgoing) = &mut self.outgoing {
+                new.iter().for_each(|one| outgoing.on_hash(bucket, *one));
+            }
             self.hashes.merge(bucket, &new, now);
         }
         for (page, new) in replies.into_iter().enumerate() {

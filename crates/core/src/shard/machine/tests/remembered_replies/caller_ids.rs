@@ -292,6 +292,22 @@ fn the_ids_of_a_hot_slot_move_ahead_of_the_fence_and_keep_their_time() {
     assert_eq!(target.stats().caller_ids as usize, first.len() + 1 - 40_000);
 }
 
+#[test]
+fn ids_that_a_shard_inherits_during_a_migration_move_with_their_slot() {
+    let (survivor, source, target) = (&mut shard(), &mut shard(), &mut empty_shard(Level::MAX));
+    let writes = || (1..100).map(|key| keyed(key, 1, "incr {t}n"));
+    send_all(survivor, writes());
+    send(source, keyed(0, 1, "incr {t}n"));
+    migrate(source, target, |source| {
+        if !source.lag(MIGRATION).unwrap().unread {
+            for command in survivor.ids_to_inherit(&SlotSet::all()) {
+                assert_eq!(send(source, command), Reply::Done);
+            }
+        }
+    });
+    assert!(send_all(target, writes()).iter().all(|reply| *reply == FORGOTTEN));
+}
+
 /// The batch was split by shard, and its retry is split in another way.
 #[test]
 fn a_part_of_a_batch_does_not_run_again_at_the_new_owner() {
