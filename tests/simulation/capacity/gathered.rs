@@ -24,7 +24,7 @@ use crate::client::{Client, Tried};
 use crate::cluster::Cluster;
 use crate::plan::Plan;
 use crate::run::{beside_faults, equal, simulate, started};
-use crate::sequences::redis_client::{RedisClient, eval};
+use crate::sequences::redis_client::{RedisClient, eval, is_error};
 
 const MAXMEMORY: u64 = 6 << 20;
 /// With its key, an entry takes a 1,536th of `MAXMEMORY`.
@@ -156,6 +156,31 @@ fn writers_cannot_overfill_a_cache_whose_slots_gather_or_spread() {
             tokio::join!(Box::pin(moves), Box::pin(data.offer(Duration::from_millis(20), &stop)));
         });
     }
+}
+
+/// INV-8. The queue claims the quota of the other shards, whose pages arrive afterwards and raise the limit.
+#[test]
+fn a_queue_cannot_overfill_a_cache_whose_slots_gather() {
+    simulate(plan(1, MAXMEMORY), async |cluster| {
+        let pages = dataset(&cluster, &Book::new(), "page", 1_500);
+        pages.insert(0..pages.len(), FAST_WRITERS).await.unwrap();
+        let (mut client, job) = (RedisClient::to(&cluster, 1), "j".repeat(64 * 1024));
+        let fill = async {
+            for number in 0.. {
+                let push = format!("LPUSH {{jobs}}{} {job}", number % 4);
+                let reply = client.ask(&[push]).await.unwrap().remove(0).remove(0);
+                if is_error(&reply) {
+                    return assert!(reply.starts_with("-OOM"), "{reply}");
+                }
+            }
+        };
+        order(&cluster, LayoutChange::Gather).await;
+        tokio::join!(Box::pin(fill), Box::pin(await_slots(&cluster)));
+        let groups = cluster.groups();
+        let leaders = groups.iter().map(|(_, of)| of.replica()).filter(|of| of.is_leader());
+        let kept: u64 = leaders.map(|of| of.with_machine(|machine| machine.kept_bytes())).sum();
+        assert!((MAXMEMORY * 3 / 4..=MAXMEMORY).contains(&kept), "{kept}: {}", usage(&cluster));
+    });
 }
 
 /// Writers take a cache that refuses writes from a third to three quarters.

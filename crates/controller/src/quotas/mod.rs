@@ -22,7 +22,7 @@
 //!    Where there is none, it lowers the quota of a donor. The step is free once the donor's leader has confirmed that
 //!    in a report (`core/cluster/machine/quotas.rs`).
 //! 6. **Log.** Both batchers get their new plans and propose `SetLimit`, because only they know the writes in flight. A
-//!    batcher never lowers the limit below its shard's size (`raft/batcher/limit.rs`). Every replica applies the limit
+//!    donor's limit falls only to its shard's size (`raft/batcher/limit.rs`). Every replica applies the limit
 //!    (`core/shard/machine/commands/group.rs`), and the held write follows.
 //!
 //! # When a step is not enough
@@ -37,7 +37,7 @@
 //!   cache entries for it. A write that does not fit beside them waits for that claim.
 //! - **A shard holds more than its quota,** as a donor or after a migration. It keeps the excess until the cluster is
 //!   over its capacity, or another shard needs the memory. [`Quotas`] then lowers the limit by at most 1 MiB a log
-//!   entry.
+//!   entry. Kept keys never replace the excess: the batcher lowers the limit first.
 //! - **Slots gather in one shard, or spread from it.** Each migration takes its quota along
 //!   (`core/cluster/slot_quotas.rs`), and apply moves the limits (`core/shard/machine/commands/migration.rs`).
 //! - **The process nears its memory limit.** The node reports that (`node/guards/memory_pressure.rs`,
@@ -62,6 +62,7 @@ use raftcache_core::cluster::quota_policy::{
 };
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::limits::TRIM_BYTES_MAX;
 use raftcache_core::types::{
     Command, Error, GroupId, Overdraft, RoutingEpoch, SetEviction, SetLimit, ShardId,
 };
@@ -85,8 +86,6 @@ const SETTLE: Duration = Duration::from_secs(2);
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// For this long after an eviction, a shard with large keys counts as full.
 const FULL_FOR: Duration = Duration::from_secs(10);
-/// Logical bytes that one log entry may evict: the group does nothing else meanwhile.
-const EVICTED_MAX: u64 = 1024 * 1024;
 
 /// Keeps the quotas of the groups of a node.
 pub struct Quotas {
@@ -381,6 +380,10 @@ impl Quotas {
         let room = group.quota().room();
         let read = |machine: &Machine| (machine.claimed_quota(room), machine.kept_bytes());
         let (key_bytes, kept_bytes) = group.replica().with_machine(read);
+        // Only more than the smallest quota can be claimed, but a quota that follows slots can be less.
+        let is_below_min = (1..table.quota_min()).contains(&table.shards[&shard].quota.bytes_max);
+        let least = if room > 0 && is_below_min { table.quota_min() + 1 } else { 0 };
+        let key_bytes = key_bytes.max(least);
         let write_bytes = table.quota_to_hold(shard, group.quota().demand());
         let Some(claim) = claim_due(table, shard, key_bytes, write_bytes, kept_bytes) else {
             return Ok(());
@@ -464,7 +467,7 @@ impl Quotas {
         let wanted = (bytes - excess).max(least.next_multiple_of(table.quota_step()));
         let mut bytes_max = group.replica().with_machine(Machine::bytes_max).min(bytes);
         while bytes_max > wanted && !self.controller.has_newer_eviction(&table) {
-            bytes_max = bytes_max.saturating_sub(EVICTED_MAX).max(wanted);
+            bytes_max = bytes_max.saturating_sub(TRIM_BYTES_MAX).max(wanted);
             if state.awaits_claim(&table, shard, group, bytes_max) {
                 break;
             }

@@ -1,8 +1,8 @@
 //! Keeps a shard from evicting while the cluster has free memory (docs/adr/0016-quotas.md).
 //!
-//! Only the batcher knows the entries in flight, so it proposes changes of the memory limit: to the quota, never below
-//! the shard's size, and upwards before the shard owns incoming slots. It holds back writes that would evict while more
-//! quota is expected.
+//! Only the batcher knows the entries in flight, so it proposes changes of the memory limit: to the quota, and upwards
+//! before the shard owns incoming slots. It holds back writes that would evict while more quota is expected. The limit
+//! falls below the shard's size only to keep the kept keys within the quota.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_core::cluster::machine::QUOTA_STEPS;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_GROWTH_BYTES};
+use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_GROWTH_BYTES, TRIM_BYTES_MAX};
 use raftcache_core::types::{Command, MigrationStep, RoutingEpoch, Write};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
@@ -82,6 +82,16 @@ impl QuotaLink {
     /// See `LimitPlan::may_claim`.
     pub fn may_claim(&self) -> bool {
         self.outlook.borrow().plan.is_some_and(|plan| plan.may_claim)
+    }
+
+    /// Whether the batcher must find room beside the kept keys, before a cross-shard batch adds `growth` logical bytes.
+    pub(crate) fn needs_room(&self, replica: &Replica<Machine>, growth: u64) -> bool {
+        let Some(plan) = self.outlook.borrow().plan else { return false };
+        let needs = |machine: &Machine| {
+            let excess = room_above_quota(plan, machine);
+            (plan.may_claim || excess > 0) && growth > machine.unprotected_room() - excess
+        };
+        replica.try_with_machine(needs).unwrap_or(plan.may_claim)
     }
 
     /// Logical bytes that the waiting write needs beside the kept keys; 0 if none waits for that.
@@ -250,12 +260,9 @@ impl LimitGate {
         if self.exclusive || (wanted != limit || first_is_exclusive) && !self.in_flight.is_empty() {
             return Decision::Wait;
         }
-        match self.resized {
-            _ if wanted == limit => self.resized = None,
-            Some((failed, at)) if failed == wanted && now() < at + RESIZE_AGAIN => {
-                return Decision::WaitUntil(at + RESIZE_AGAIN);
-            }
-            _ => return Decision::Resize(wanted),
+        self.resized.take_if(|(proposed, _)| *proposed == limit);
+        if wanted != limit {
+            return self.resize(wanted);
         }
         if backlog.is_empty() {
             return Decision::Wait;
@@ -272,14 +279,22 @@ impl LimitGate {
         // A hold that outlived its reason would expire, and then keep writes from waiting for the next offer.
         self.hold.take_if(|_| !expects_quota);
         let holds = expects_quota && self.hold.is_none_or(|hold| now() < hold.until);
-        let free_room = self.awaits_claims(plan, machine).then(|| machine.unprotected_room());
+        // INV-8: apply admits kept keys up to the limit. So beyond the quota, a write waits for more or lowers the limit.
+        let excess = room_above_quota(plan, machine);
+        let may_trim = excess > 0 && !is_fixed(machine) && !is_moving_quota(plan, machine);
+        let awaits = self.awaits_room(plan, machine, excess > 0 && !may_trim);
+        let free_room = (awaits || may_trim).then(|| machine.unprotected_room() - excess);
         match self.units_that_fit(machine, backlog, holds, free_room) {
             0 if self.in_flight.is_empty() => {
                 let room = room_for(&backlog[0]);
                 let room = if free_room.is_some_and(|free| room > free) { room } else { 0 };
+                if room > 0 && !awaits && !holds {
+                    return self.resize(limit - excess.min(TRIM_BYTES_MAX));
+                }
                 let new = Hold { until: now() + HOLD_MAX, quota: plan.bytes_max };
                 let of_quota = holds.then(|| self.hold.get_or_insert(new).until);
-                let of_claim = (room > 0).then(|| self.claim_hold.get_or_insert(new).until);
+                let of_claim =
+                    (room > 0 && awaits).then(|| self.claim_hold.get_or_insert(new).until);
                 let until = of_claim.or(of_quota).unwrap_or(new.until);
                 let until = self.hold_back(machine, backlog, room).unwrap_or(until);
                 Decision::WaitUntil(offers_until.map_or(until, |offers| offers.min(until)))
@@ -289,18 +304,28 @@ impl LimitGate {
                 // Ticks that pass a write do not end its hold.
                 if backlog[0].growth > 0 {
                     self.hold.take_if(|_| holds);
-                    self.claim_hold.take_if(|_| free_room.is_some());
+                    self.claim_hold.take_if(|_| awaits);
                 }
                 Decision::Propose(units)
             }
         }
     }
 
-    /// Whether a write that does not fit beside the kept keys waits. After a wait in vain, none does for as long again.
-    fn awaits_claims(&mut self, plan: LimitPlan, machine: &Machine) -> bool {
+    fn resize(&self, bytes_max: u64) -> Decision {
+        match self.resized {
+            Some((failed, at)) if failed == bytes_max && now() < at + RESIZE_AGAIN => {
+                Decision::WaitUntil(at + RESIZE_AGAIN)
+            }
+            _ => Decision::Resize(bytes_max),
+        }
+    }
+
+    /// Whether a write that does not fit beside the kept keys waits: for a claim or, with `awaits_trim`, until the limit
+    /// may fall. After a wait in vain, none does for as long again.
+    fn awaits_room(&mut self, plan: LimitPlan, machine: &Machine, awaits_trim: bool) -> bool {
         self.claim_hold
             .take_if(|hold| hold.quota < plan.bytes_max || hold.until + HOLD_MAX <= now());
-        plan.may_claim
+        (plan.may_claim || awaits_trim)
             && machine.spares_kept_keys()
             && self.claim_hold.is_none_or(|hold| now() < hold.until)
     }
@@ -466,22 +491,44 @@ fn room_for(unit: &QueuedUnit) -> u64 {
     Machine::room_for(&unit.writes, unit.growth)
 }
 
+/// The part of `Machine::unprotected_room` that only the limit has, and not the quota. Cache entries may stay in it, but
+/// kept keys must not replace them: other shards have that quota, and nothing could take the memory back.
+fn room_above_quota(plan: LimitPlan, machine: &Machine) -> u64 {
+    match machine.bytes_max().saturating_sub(plan.bytes_max) {
+        0 => 0,
+        _ if !machine.spares_kept_keys() || plan.keeps_limit || is_outdated(plan, machine) => 0,
+        above => above.min(machine.unprotected_room()),
+    }
+}
+
+/// A new leader may still have a table from before the cache grew.
+fn is_outdated(plan: LimitPlan, machine: &Machine) -> bool {
+    plan.step < machine.eviction().shard_bytes / QUOTA_STEPS
+}
+
+/// Apply does not lower the limit while slots migrate in, or are locked.
+fn is_fixed(machine: &Machine) -> bool {
+    machine.is_staging() || machine.prepared().is_some()
+}
+
+/// Whether apply moves the limit with the keys, so that the plan may count other slots than the shard holds.
+fn is_moving_quota(plan: LimitPlan, machine: &Machine) -> bool {
+    let ownership = machine.ownership();
+    machine.eviction().budget.quotas_follow_slots()
+        && (plan.epoch < ownership.epoch() || ownership.is_handing_over())
+}
+
 /// The limit that the shard should have before `next` is proposed.
 fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&QueuedUnit>) -> u64 {
     let limit = machine.bytes_max();
-    // Apply then moves the limit with the keys, and the plan may count other slots than the shard holds.
+    if is_moving_quota(plan, machine) {
+        return match plan.epoch < machine.ownership().epoch() {
+            true => limit,
+            false => limit.max(plan.bytes_max.saturating_sub(machine.staged_bytes())),
+        };
+    }
     let follows_slots = machine.eviction().budget.quotas_follow_slots();
-    if follows_slots && plan.epoch < machine.ownership().epoch() {
-        return limit;
-    }
-    if follows_slots && machine.ownership().is_handing_over() {
-        return limit.max(plan.bytes_max.saturating_sub(machine.staged_bytes()));
-    }
-    // A new leader may still have a table from before the cache grew.
-    let is_outdated = plan.step < machine.eviction().shard_bytes / QUOTA_STEPS;
-    // Apply does not lower the limit while slots migrate in, or are locked.
-    let is_fixed = machine.is_staging() || machine.prepared().is_some();
-    let keeps = match is_fixed || is_outdated || plan.keeps_limit {
+    let keeps = match is_fixed(machine) || is_outdated(plan, machine) || plan.keeps_limit {
         true => limit,
         false if machine.bytes() <= plan.bytes_max => plan.bytes_max,
         false => limit.min(machine.bytes().next_multiple_of(plan.step)),

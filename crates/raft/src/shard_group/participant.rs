@@ -264,11 +264,10 @@ impl ShardGroup {
         let fits = |machine: &Machine| {
             growth <= machine.bytes_max().saturating_sub(machine.charged_bytes())
         };
-        let has_room = |machine: &Machine| growth <= machine.unprotected_room();
         let (quota, replica) = (self.quota(), self.replica());
         if growth > 0
             && ((quota.may_grow() && replica.try_with_machine(fits) != Some(true))
-                || (quota.may_claim() && replica.try_with_machine(has_room) != Some(true)))
+                || quota.needs_room(replica, growth))
         {
             let (tick, form) = (vec![Command::Tick.into()], EntryForm::Quota { growth });
             self.inner.queue.enqueue(tick, false, form, deadline).await?;

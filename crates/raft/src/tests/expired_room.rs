@@ -36,7 +36,7 @@ fn stats(group: &ShardGroup) -> MachineStats {
     group.replica().with_machine(Machine::stats)
 }
 
-fn redis(line: &str) -> Write {
+pub(super) fn redis(line: &str) -> Write {
     let args = Vec::from_iter(line.split(' ').map(|word| Bytes::from(word.to_owned())));
     let (limits, consistency) = (&Limits::default(), Consistency::Linearizable);
     let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };

@@ -6,9 +6,13 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::shard::machine::{Machine, MachineStats};
-use raftcache_core::types::{Command, Consistency, Expiry, Outcome, SetEviction};
+use raftcache_core::types::{
+    Command, Consistency, EvictionPolicy, Expiry, Migrate, MigrationId, MigrationStep, Outcome,
+    Refusal, Reply, RoutingEpoch, SetEviction, Slot, SlotSet,
+};
 use tokio::time::sleep;
 
+use super::expired_room::redis;
 use crate::batcher::limit::HOLD_MAX;
 use crate::settings::RaftSettings;
 use crate::shard_group::{LimitPlan, ShardGroup};
@@ -158,4 +162,78 @@ async fn a_plan_from_before_the_cache_grew_does_not_lower_the_limit() {
     leader.quota().follow(plan(FIRST, false), Vec::new());
     put(&leader, "more", &value()).await.unwrap();
     assert_eq!((stats(&leader).bytes_max, stats(&leader).evictions), (2 * FIRST, 0));
+}
+
+/// A shard full of cache entries, which has given half of its quota away.
+async fn donor(may_claim: bool) -> (Cluster, ShardGroup) {
+    let (cluster, leader) = full(false).await;
+    let policy = SetEviction { policy: EvictionPolicy::VolatileCacheLru, ..SetEviction::default() };
+    leader.write(vec![Command::SetEviction(policy).into()], soon()).await.unwrap();
+    leader.quota().follow(LimitPlan { may_claim, ..plan(FIRST / 2, false) }, Vec::new());
+    (cluster, leader)
+}
+
+/// Pushes jobs until one is refused. Returns the kept bytes.
+async fn fill_queue(leader: &ShardGroup) -> u64 {
+    for number in 0.. {
+        let push = redis(&format!("lpush jobs{} {}", number % 16, value()));
+        if let [Reply::Refused(refusal)] = &leader.write(vec![push], soon()).await.unwrap()[..] {
+            assert_eq!(*refusal, Refusal::OutOfMemory);
+            break;
+        }
+    }
+    leader.replica().with_machine(Machine::kept_bytes)
+}
+
+fn assert_fills(kept: u64, quota: u64) {
+    assert!((quota - STEP..=quota).contains(&kept), "{kept} bytes kept, with a quota of {quota}");
+}
+
+/// INV-8.
+#[tokio::test(start_paused = true)]
+async fn kept_keys_do_not_replace_the_cache_entries_above_the_quota() {
+    for may_claim in [false, true] {
+        let (cluster, leader) = donor(may_claim).await;
+        assert_fills(fill_queue(&leader).await, FIRST / 2);
+        cluster.wait_equal().await;
+        cluster.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_beyond_the_quota_waits_for_its_claim_before_the_limit_falls() {
+    let (_cluster, leader) = donor(true).await;
+    let controller = async {
+        while leader.quota().room() == 0 {
+            leader.quota().demand_changed().await;
+        }
+        assert_eq!(stats(&leader).bytes_max, FIRST);
+        leader.quota().follow(plan(FIRST * 3 / 4, false), Vec::new());
+    };
+    let (kept, ()) = tokio::join!(Box::pin(fill_queue(&leader)), controller);
+    assert_fills(kept, FIRST * 3 / 4);
+}
+
+/// INV-8. Apply does not lower the limit while slots are staged.
+#[tokio::test(start_paused = true)]
+async fn a_write_beyond_the_quota_waits_for_the_end_of_a_migration() {
+    let (_cluster, leader) = donor(false).await;
+    let migrate = async |migration, step| {
+        let (migration, epoch) = (MigrationId(migration), RoutingEpoch(1));
+        let mut slots = SlotSet::empty();
+        slots.insert(Slot(0));
+        let step = Command::Migrate(Migrate { migration, slots, epoch, step });
+        assert_eq!(leader.write(vec![step.into()], soon()).await.unwrap(), [Reply::Done]);
+    };
+    migrate(1, MigrationStep::Fence).await;
+    migrate(1, MigrationStep::Drop).await;
+    migrate(2, MigrationStep::Begin).await;
+    let source = async {
+        while leader.quota().room() == 0 {
+            leader.quota().demand_changed().await;
+        }
+        migrate(2, MigrationStep::Discard).await;
+    };
+    let (kept, ()) = tokio::join!(Box::pin(fill_queue(&leader)), Box::pin(source));
+    assert_fills(kept, FIRST / 2);
 }

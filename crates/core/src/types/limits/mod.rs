@@ -279,6 +279,8 @@ pub const HEAVY_BYTES_MIN: usize = 1100 * 1024;
 pub const LARGE_FORWARD_BYTES: usize = 2304 * 1024;
 /// A longer reply may exceed a budget of which the other replies hold at most a quarter.
 pub const LARGE_REPLY_BYTES: usize = 8 * 1024 * 1024;
+/// Logical bytes that an entry which lowers a shard's limit may evict: the group does nothing else meanwhile.
+pub const TRIM_BYTES_MAX: u64 = 1024 * 1024;
 /// An entry that adds at least so many logical bytes keeps its quota from being lent while it is in flight.
 pub const LARGE_GROWTH_BYTES: u64 = 1024 * 1024;
 // A `SET` of a flat string stays on the runtime, and a command that reserves spare memory does not.
