@@ -334,6 +334,8 @@ impl Migrations {
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
         let (mut steps, manifest) = final_steps(&leaving, until).await?;
+        // The fence stops the writers now. A paused batch would keep its hold on the target, which must log the seal.
+        leaving.resume_writes();
         let mut last = steps.split_off(steps.len().saturating_sub(1));
         for earlier in steps {
             self.propose_step(start.to, step(earlier), until).await?;

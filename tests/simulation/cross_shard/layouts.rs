@@ -179,23 +179,30 @@ fn pipelines_of_plain_writes_gather_the_slots() {
     });
 }
 
+/// The lists are large collections, so each migration pauses their writers, whose batches also hold the target.
 #[test]
 fn heavy_transactions_gather_the_slots_and_their_leader_in_three_seconds() {
     simulate(quiet(), async |cluster| {
         warm_up(&cluster).await;
+        let lists = [0, 1, 2, 3, 4, 5].map(|at| keys_of(&cluster, ShardId(at)).next().unwrap());
+        for list in &lists {
+            let fill = format!("rpush {list}{}", " 0123456789abcdef0123456789abcdef".repeat(2_000));
+            ask(&cluster, 1, command(&fill)).await.unwrap();
+        }
+        let pushes = &lists.map(|list| format!("rpush {list} 1")).join("; ");
         let home = GroupId::of_shard(ShardId(0));
         let entry = cluster.leader_of(home).unwrap() % 3 + 1;
         let end = now() + Duration::from_secs(3);
         let cluster = &cluster;
-        let clients = (0..8).map(async |client| {
-            let incrs = Vec::from_iter((0..16).map(|at| format!("incr key{client}:{at}")));
-            while now() < end {
-                ask(cluster, entry, transaction(&incrs.join("; "))).await.unwrap();
-                sleep(Duration::from_millis(20)).await;
+        let clients = (0..8).map(async |_| {
+            while now() < end && cluster.leader_of(home) != Some(entry) {
+                ask(cluster, entry, transaction(pushes)).await.unwrap();
             }
         });
         join_all(clients).await;
-        assert_eq!(cluster.table().unwrap().gathered_in(), Some(ShardId(0)));
+        let table = cluster.table().unwrap();
+        assert_eq!(table.gathered_in(), Some(ShardId(0)));
+        assert_eq!(table.last_migration.0, 5, "none was aborted");
         assert_eq!(cluster.leader_of(home), Some(entry));
     });
 }
