@@ -160,6 +160,8 @@ impl World {
             send_rate: SendRate::new(u64::MAX),
             replay: Arc::default(),
             heartbeats: Heartbeats::start(beat, cancel.clone()),
+            beat: Default::default(),
+            spare_nodes: Default::default(),
             settings: raft,
             metrics: Metrics::new(),
         };

@@ -425,6 +425,8 @@ async fn make_host(
         is_cpu_busy: Default::default(),
         lag: Default::default(),
         heartbeats,
+        beat: Default::default(),
+        spare_nodes: Default::default(),
         long_work: LongWork::default(),
         send_rate: SendRate::new(config.raft.snapshot_rate_max),
         settings: config.raft.clone(),

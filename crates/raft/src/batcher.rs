@@ -2,7 +2,7 @@
 //!
 //! Writes that arrive while an entry is in flight wait for it and share the next one: an entry costs the same whether
 //! it carries one operation or hundreds. Several entries are in flight if the backlog does not fit one, or if the
-//! network is slow (`raftcache_core::time::round_pacing`).
+//! network is slow (`raftcache_core::time::round_pacing`). The batchers of a node propose together (`crate::beat`).
 //! Writes that waited too long in a standing queue are refused (`raftcache_core::time::queue_delay`).
 //!
 //! After a panic the callers of the entry in hand get `Lost`, and the batcher goes on.
@@ -18,6 +18,7 @@ pub(crate) mod limit;
 mod long_units;
 mod overlap;
 mod part_writer;
+mod propose;
 mod read_results;
 mod reaping;
 mod retry_horizon;
@@ -40,8 +41,8 @@ use futures_util::stream::FuturesOrdered;
 use raftcache_base::pubsub::Takeover;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task;
 use raftcache_base::runtime::timers::Timers;
-use raftcache_base::runtime::{heavy, task};
 use raftcache_base::trace::{self, Stage, WaitKind};
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::shard::machine::Machine;
@@ -49,9 +50,10 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::queue_delay::DelayLimits;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    BUDGET_SHARES, Batch, Command, Error, Reason, Reply, Resource, SetLimit, Write, positions,
+    BUDGET_SHARES, Command, Error, Reason, Reply, Resource, Write, positions,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::timeout_at;
 
 use self::callers::{Callers, UnitReplies, UnitSender};
 use self::handover::Handover;
@@ -59,11 +61,11 @@ use self::inbox::{Delivery, MESSAGES_MAX};
 use self::limit::{Decision, LimitGate, QuotaLink};
 pub(crate) use self::long_units::EntryForm;
 use self::part_writer::PartWriter;
-use self::reaping::{Reaping, TICKS_PER_ENTRY};
+use self::reaping::Reaping;
 use self::riders::Riders;
-use self::take::Taken;
 use self::ticks::Ticks;
 use self::turns::Turns;
+use crate::beat::{WriteBeat, BeatMember};
 use crate::cross_shard::link::BatchLink;
 use crate::delay::{DelayWatch, refusal};
 use crate::local_shares::LocalShares;
@@ -75,9 +77,6 @@ use crate::replica::{Replica, WriteResult};
 use crate::round_pacer::{NextRound, RoundPacer};
 use crate::safeguards::RaftSafeguards as _;
 use crate::scripts::runner::ScriptRunner;
-
-/// Most touches in an entry that carries nothing else.
-const TOUCHES_ALONE_MAX: usize = 256;
 
 type UnitResult = Result<Vec<Reply>, Error>;
 
@@ -118,6 +117,7 @@ pub struct BatchQueue {
     pub(crate) shares: LocalShares,
     delay: DelayLimits,
     timers: Timers,
+    beat: WriteBeat,
     parts: Arc<PartWriter>,
     #[cfg(test)]
     panics: Arc<AtomicU8>,
@@ -213,6 +213,7 @@ impl BatchQueue {
                 mpsc::error::TrySendError::Closed(_) => Reason::Stopping.into(),
             });
         }
+        self.beat.on_queued();
         Ok(())
     }
 
@@ -279,7 +280,8 @@ pub struct Batcher {
     takeover: Option<Takeover>,
     proposed_at: Instant,
     pacer: RoundPacer,
-    /// The backlog arrived while entries were in flight, and waits for `pace`.
+    member: BeatMember,
+    /// The backlog arrived while entries of this group or of its beat were in flight, and waits for `pace`.
     is_paced: bool,
     ticks: Ticks,
     reaping: Reaping,
@@ -302,6 +304,7 @@ impl Batcher {
         barrier: Arc<Barrier>,
         touches: Arc<Touches>,
         quota: Arc<QuotaLink>,
+        beat: WriteBeat,
         metrics: &RaftMetrics,
     ) -> (BatchQueue, Batcher) {
         let settings = replica.settings();
@@ -326,12 +329,14 @@ impl Batcher {
             shares: LocalShares::default(),
             delay: settings.delay(),
             timers: Timers::default(),
+            beat: beat.clone(),
             parts: Arc::clone(&parts),
             #[cfg(test)]
             panics: Arc::default(),
         };
         let batcher = Batcher {
             pacer: RoundPacer::new(settings),
+            member: BeatMember::new(beat),
             is_paced: false,
             delay: DelayWatch::new(settings.delay(), Resource::ShardDelay, seconds("shard_writes")),
             replica,
@@ -381,11 +386,14 @@ impl Batcher {
         let mut buffer = Vec::new();
         let mut idle = std::pin::pin!(tokio::time::sleep_until(now()));
         let mut leader_view = self.replica.watch_leader_view();
+        let beat = self.member.beat.clone();
         loop {
+            let beat_changed = beat.changed();
             let log_full = !self.replica.log_has_capacity();
             let in_flight_max = self.replica.settings().batches_in_flight;
             let can_propose = self.in_flight.len() < in_flight_max && !log_full;
             let next_round = if can_propose { self.pace().await } else { NextRound::AfterAnswer };
+            let beat_due = self.member.waits_until.take();
             let can_decide = can_propose && !self.is_paced;
             if can_decide && !self.backlog.is_empty() {
                 self.board_riders();
@@ -417,6 +425,7 @@ impl Batcher {
                     self.is_paced = !self.in_flight.is_empty();
                 }
                 () = next_round.timer(), if self.is_paced => {}
+                Some(_) = async { Some(timeout_at(beat_due?, beat_changed).await) } => {}
                 () = self.riders.overdue(), if self.in_flight.is_empty() => self.board_riders(),
                 () = self.replica.log_shrunk(), if log_full => {}
                 // Until then nothing can be stamped.
@@ -437,152 +446,5 @@ impl Batcher {
     fn panic_if_asked(&self, at: u8) {
         let asked = self.panics.compare_exchange(at, 0, Ordering::SeqCst, Ordering::SeqCst);
         assert!(asked.is_err(), "injected");
-    }
-
-    /// The stamp of the next entry. `None` until a majority has reported its clock in this term, and while an
-    /// opening entry is not applied.
-    ///
-    /// # Errors
-    /// `NotLeader`.
-    fn stamp(&self) -> Result<Option<Stamp>, Error> {
-        let term = self.replica.leader_term().ok_or_else(|| self.replica.not_leader())?;
-        if self.opening.is_some_and(|opening| opening.term == term) {
-            return Ok(None);
-        }
-        let stamp = self.replica.clock().stamp(term);
-        Ok(stamp.filter(|stamp| !stamp.opens || self.in_flight.is_empty()))
-    }
-
-    /// False if nothing may be proposed yet.
-    async fn propose_next(&mut self, decision: Decision) -> bool {
-        let stamp = match self.stamp() {
-            Ok(Some(stamp)) => stamp,
-            Ok(None) => return false,
-            Err(error) => {
-                self.refuse_all(&error);
-                return true;
-            }
-        };
-        if stamp.opens {
-            // It goes alone. Its append carries no log time, so the next leader could end a time to live early. It also
-            // extends the locks of keys, which the overlay of a hold does not see.
-            self.propose_ticks(stamp, 1).await;
-            return self.opening.is_some();
-        }
-        match decision {
-            Decision::Resize(bytes_max) => {
-                self.gate.on_resize(bytes_max);
-                let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
-                self.propose_own(stamp, vec![limit], Vec::new()).await;
-            }
-            Decision::Propose(units) => self.propose_units(stamp, units).await,
-            Decision::Reap => self.propose_ticks(stamp, TICKS_PER_ENTRY).await,
-            Decision::Hold => Box::pin(self.hold(stamp)).await,
-            Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
-        }
-        true
-    }
-
-    async fn propose_units(&mut self, stamp: Stamp, units: usize) {
-        let Taken { mut writes, bytes, callers, has_scripts, form } = self.take_batch(units);
-        if writes.is_empty() {
-            return;
-        }
-        self.limit_retry_ages(stamp.term, &mut writes);
-        if has_scripts {
-            return Box::pin(self.propose_scripts(stamp, writes, (bytes, form), callers)).await;
-        }
-        let touches = self.take_touches(&writes, bytes);
-        self.propose(stamp, (writes, form), touches, callers).await;
-    }
-
-    fn take_touches(&self, writes: &[Write], bytes: usize) -> Vec<u32> {
-        // Where hints decide evictions, each step of a pipeline carries its share.
-        let steps = positions(writes);
-        let by_steps = steps > writes.len() && !self.touches.is_empty() && self.needs_touches();
-        self.touches.take_for(if by_steps { steps } else { writes.len() }, bytes)
-    }
-
-    /// Once a term, proposes the opening entry if one is needed. Until it is applied followers get no log time, and the
-    /// next election would take longer. True if there is no stamp yet.
-    async fn begin_term(&mut self) -> bool {
-        let term = self.replica.leader().map_or(0, |leader| leader.term);
-        if self.checked_term == term {
-            return false;
-        }
-        match self.stamp() {
-            Ok(None) => return true,
-            Ok(Some(stamp)) if stamp.opens => self.propose_tick().await,
-            Ok(Some(_)) | Err(_) => {}
-        }
-        self.checked_term = term;
-        self.note_term(term);
-        false
-    }
-
-    fn needs_touches(&self) -> bool {
-        self.replica.with_machine(Machine::needs_touches)
-    }
-
-    async fn propose_touches(&mut self) {
-        if !self.replica.is_leader() || self.touches.is_empty() {
-            return;
-        }
-        if self.needs_touches() {
-            let Ok(Some(stamp)) = self.stamp() else { return };
-            let touches = self.touches.take(TOUCHES_ALONE_MAX);
-            self.propose_own(stamp, Vec::new(), touches).await;
-        }
-    }
-
-    /// Proposes an entry that no caller waits for.
-    async fn propose_own(&mut self, stamp: Stamp, writes: Vec<Write>, touches: Vec<u32>) {
-        self.propose(stamp, (writes, EntryForm::Shared), touches, Callers::default()).await;
-    }
-
-    async fn propose(
-        &mut self,
-        stamp: Stamp,
-        (writes, form): (Vec<Write>, EntryForm),
-        touches: Vec<u32>,
-        mut callers: Callers,
-    ) {
-        #[cfg(test)]
-        self.panic_if_asked(1);
-        #[cfg(any(test, feature = "testing"))]
-        let touches = if is_disabled(Safeguard::LoggedTouches) {
-            self.replica.tamper(|machine| machine.touch_unlogged(&touches));
-            Vec::new()
-        } else {
-            touches
-        };
-        // More scripts are likely to follow, and a long entry holds the machine's lock.
-        if callers.order.is_some() || form != EntryForm::Shared {
-            self.pacer.rule.suspend();
-        }
-        self.proposed_at = now();
-        self.opening = stamp.opens.then_some(stamp);
-        let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.clock_update, touches, writes };
-        let payload = form.encode(&batch);
-        self.metrics.batch_writes.observe(batch.writes.len() as f64);
-        self.metrics.touches.inc_by(batch.touches.len() as u64);
-        self.metrics.touch_bytes.inc_by(4 * batch.touches.len() as u64);
-        self.metrics.batch_bytes.inc_by(payload.len() as u64);
-        match self.replica.submit(payload).await {
-            Ok(answer) => {
-                self.gate.on_proposed(&batch.writes);
-                match form.is_long() {
-                    true => Box::pin(heavy::run(move || drop(batch))).await,
-                    false => callers.writes = Some(batch.writes),
-                }
-                let at = self.proposed_at;
-                self.in_flight.push_back(Box::pin(async move { (answer.await, at) }));
-                self.callers.push_back(callers);
-            }
-            Err(error) => {
-                self.opening = None;
-                callers.fail(&error);
-            }
-        }
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod apply;
 mod batcher;
+pub mod beat;
 pub mod controller_group;
 pub mod cross_shard;
 pub mod delay;

@@ -48,6 +48,7 @@ use crate::replication::digests::Digests;
 use crate::replication::follower_pacing::FollowerPacing;
 use crate::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use crate::replication::send_rate::SendRate;
+use crate::replication::spare_nodes::SpareNodes;
 use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::snapshot::build::BuildStatus;
@@ -179,13 +180,18 @@ impl NetworkContext {
         (files, builds): (Arc<SnapshotFiles>, Arc<BuildStatus>),
         digests: Arc<Digests>,
         applied: Arc<dyn Fn() -> Option<LogId> + Send + Sync>,
-        log: LogStore,
+        (log, spare_nodes): (LogStore, SpareNodes),
         (lost, clock, settings): (LostReplicas, Arc<LogClock>, &RaftSettings),
     ) -> Self {
         NetworkContext {
             own: key.replica,
             group: key.group,
-            pacing: Arc::new(FollowerPacing::new(key, log.clone(), Arc::clone(&clock))),
+            pacing: Arc::new(FollowerPacing::new(
+                key,
+                log.clone(),
+                Arc::clone(&clock),
+                spare_nodes,
+            )),
             transport,
             files,
             builds,

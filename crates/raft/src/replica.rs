@@ -51,6 +51,7 @@ use crate::apply::applied_machine::SharedMachine;
 use crate::apply::replay_progress::ReplayProgress;
 use crate::apply::state_machine::StateMachine;
 use crate::apply::state_store::StateStore;
+use crate::beat::WriteBeat;
 use crate::election::heartbeat::{Beat, Heartbeats};
 use crate::entry_timer::EntryTimer;
 use crate::log::backup_retention::BackupRetention;
@@ -65,6 +66,7 @@ use crate::replication::copies::Copies;
 use crate::replication::digests::Digests;
 use crate::replication::lost_replicas::LostReplicas;
 use crate::replication::send_rate::SendRate;
+use crate::replication::spare_nodes::SpareNodes;
 use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::snapshot::build::BuildStatus;
@@ -100,6 +102,8 @@ pub struct ReplicaDeps {
     /// A new one for each start.
     pub replay: Arc<ReplayProgress>,
     pub heartbeats: Heartbeats,
+    pub beat: WriteBeat,
+    pub spare_nodes: SpareNodes,
     pub long_work: LongWork,
     pub settings: RaftSettings,
     pub metrics: Arc<Metrics>,
@@ -215,7 +219,7 @@ impl<M: StateMachine> Replica<M> {
             (Arc::clone(&deps.files), Arc::clone(&builds)),
             Arc::clone(&digests),
             applied_of(&machine),
-            log.clone(),
+            (log.clone(), deps.spare_nodes.clone()),
             (deps.lost.clone(), Arc::clone(&clock), &deps.settings),
         );
         let factory = NetworkFactory::<M> { context: context.clone(), machine: PhantomData };

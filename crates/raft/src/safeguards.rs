@@ -112,6 +112,10 @@ raftcache_core::safeguards! {
     BarrierServesEarlierReads,
     /// No newer entry starts while a script or a hold waits for those in flight.
     WaitingScriptStopsEntries,
+    /// A group waits a bounded time for the entries of other groups.
+    BeatWaitEnds,
+    /// A group does not wait for one whose rounds are much longer.
+    SlowGroupLeavesBeat,
     /// Only a leader answers a `WATCH` without a barrier.
     WatchAtLeader,
     /// A leader answers a `WATCH` without a barrier only once it has applied an entry of its term.

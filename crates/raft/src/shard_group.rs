@@ -131,7 +131,7 @@ impl ShardGroup {
     ) -> Result<Self, StartError> {
         let (metrics, transport) = (Arc::clone(&deps.metrics), Arc::clone(&deps.transport));
         let fill_tokens = FillTokens::on_node(deps.settings.fills, &metrics);
-        let is_simulated = deps.files.is_simulated();
+        let (is_simulated, beat) = (deps.files.is_simulated(), deps.beat.clone());
         let mut machine = Machine::new(machine).with_eviction(eviction).with_role(role);
         machine.share_values(deps.long_work.shared_values());
         machine.set_feed_bytes_max(deps.settings.feed_ring_size);
@@ -148,7 +148,7 @@ impl ShardGroup {
         let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
         let (reads, used) = (Arc::clone(&barrier), Arc::clone(&touches));
         let (queue, batcher) =
-            Batcher::new(replica.clone(), scripts, reads, used, quota.clone(), metrics.of());
+            Batcher::new(replica.clone(), scripts, reads, used, quota.clone(), beat, metrics.of());
         let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (stop, batched) = (cancel.clone(), replica.clone());
         tasks.spawn(task::inherited("batcher", async move {

@@ -1,5 +1,6 @@
 //! Tests that run whole Raft groups under virtual time, and their helpers.
 
+mod beats;
 pub(crate) mod cold_snapshots;
 pub(crate) mod commands;
 mod cross_shard;

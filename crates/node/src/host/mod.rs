@@ -35,6 +35,7 @@ use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{MachineConfig, versions_from};
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ShardId};
+use raftcache_raft::beat::WriteBeat;
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::cross_shard::Participants;
 use raftcache_raft::election::heartbeat::Heartbeats;
@@ -43,6 +44,7 @@ use raftcache_raft::long_work::LongWork;
 use raftcache_raft::replica::{ReplicaDeps, StartError};
 use raftcache_raft::replication::lost_replicas::LostReplicas;
 use raftcache_raft::replication::send_rate::SendRate;
+use raftcache_raft::replication::spare_nodes::SpareNodes;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
@@ -70,6 +72,8 @@ pub struct Host {
     /// See `process_load`.
     pub(crate) is_cpu_busy: std::sync::atomic::AtomicBool,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) beat: WriteBeat,
+    pub(crate) spare_nodes: SpareNodes,
     pub(crate) send_rate: SendRate,
     pub(crate) long_work: LongWork,
     pub(crate) settings: RaftSettings,
@@ -169,6 +173,8 @@ impl Host {
             replay: Arc::default(),
             long_work: self.long_work.clone(),
             heartbeats: self.heartbeats.clone(),
+            beat: self.beat.clone(),
+            spare_nodes: self.spare_nodes.clone(),
             settings: self.settings.clone(),
             metrics: Arc::clone(&self.metrics),
         })

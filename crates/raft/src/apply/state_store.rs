@@ -53,6 +53,8 @@ const APPLIED_IN_A_ROW_MAX: usize = 16;
 const APPLY_TURN_MAX: Duration = Duration::from_millis(2);
 /// A smaller entry applies in about the time of a yield: see `StateStore::yield_to_append`.
 const YIELD_BYTES_MIN: u64 = 2 * 1024;
+/// A slower disk does not hold up apply.
+const FLUSH_WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// openraft's view of the machine.
 pub struct StateStore<M: StateMachine> {
@@ -229,13 +231,14 @@ impl<M: StateMachine> StateStore<M> {
     }
 
     /// Lets a follower first answer the append that committed `index`: the leader waits for that answer, not for apply.
-    /// One yield serves all that is committed, so apply cannot fall behind. With a flush before the answer it gains nothing.
+    /// Apply then runs while the leader applies and replies. One wait serves all that is committed, so apply cannot fall behind.
     async fn yield_to_append(&mut self, index: u64) {
-        let Some(log) = self.log.as_ref().filter(|log| !log.is_durable()) else { return };
-        if index > self.yielded_for {
-            tokio::task::yield_now().await;
-            self.yielded_for = log.committed().map_or(0, |id| id.index);
+        let Some(log) = self.log.as_ref().filter(|_| index > self.yielded_for) else { return };
+        if log.is_durable() {
+            _ = Box::pin(tokio::time::timeout(FLUSH_WAIT_MAX, log.earlier_flushes())).await;
         }
+        tokio::task::yield_now().await;
+        self.yielded_for = log.committed().map_or(0, |id| id.index);
     }
 
     /// Waits until the walk lets an entry of `bytes` apply. Abandons a stuck walk, which frees its memory.

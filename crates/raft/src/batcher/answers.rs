@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::{Batcher, Callers};
 use crate::apply::state_machine::Applied;
+use crate::beat::EntryInBeat;
 use crate::replica::WriteResult;
 use crate::types::term_of;
 
@@ -20,6 +21,10 @@ impl Batcher {
     /// elsewhere. But the reason for an entry without callers remains, so the batcher pauses, or it would spin.
     pub(super) async fn on_answer(&mut self, result: Option<WriteResult>, proposed: Instant) {
         let callers = self.callers.pop_front().expect("each entry in flight has callers");
+        if callers.in_beat.as_ref().is_some_and(EntryInBeat::has_others) {
+            // They are likely to be answered in this turn too. The replies then share a write to each socket.
+            tokio::task::yield_now().await;
+        }
         if self.answer(callers, result, proposed) {
             let leader = self.replica.leader();
             if self.replica.is_leader() {
@@ -52,6 +57,8 @@ impl Batcher {
                 let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
                 if let Some(times) = &times {
                     self.pacer.on_round(proposed, times.replicate_us, times.flush_us.unwrap_or(0));
+                    let round_us = u64::from(times.replicate_us) + u64::from(times.apply_us);
+                    self.member.on_round(Duration::from_micros(round_us));
                 }
                 callers.reply(term, replies, times, timer.take_run_times(index));
             }

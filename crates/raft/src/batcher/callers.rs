@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::long_units::needs_long;
 use super::read_results::UnloggedReplies;
 use super::script_entry::ScriptOrder;
+use crate::beat::EntryInBeat;
 use crate::reads::term_check::TermCheck;
 
 pub(super) type UnitSender = oneshot::Sender<Result<UnitReplies, Error>>;
@@ -39,6 +40,8 @@ pub(super) struct Callers {
     pub(super) writes: Option<Vec<Write>>,
     /// Set if their scripts need no entry.
     pub(super) unconfirmed: Option<Box<TermCheck>>,
+    /// Set if the node's next beat waits for the entry.
+    pub(super) in_beat: Option<EntryInBeat>,
 }
 
 fn answer(caller: UnitSender, unit: UnitReplies) {

@@ -1,12 +1,7 @@
 //! Decides the batcher's next action.
 
-use raftcache_core::types::limits::BATCH_WRITES_MAX;
-
 use super::limit::Decision;
 use super::{Batcher, retry_horizon, script_entry};
-
-/// Turns of the scheduler an entry waits at most for operations that are about to be queued.
-const GATHER_TURNS_MAX: usize = 4;
 
 impl Batcher {
     /// A replica that does not lead refuses its backlog in `propose_next`.
@@ -54,23 +49,5 @@ impl Batcher {
             }
         });
         self.reap_first(decision)
-    }
-
-    /// Yields to the tasks that are ready, for as long as that brings more operations: on a
-    /// busy node an entry carries more, on an idle one this comes back at once.
-    pub(super) async fn gather(&mut self) {
-        for _ in 0..GATHER_TURNS_MAX {
-            let before = self.backlog.len();
-            tokio::task::yield_now().await;
-            while self.backlog.len() < BATCH_WRITES_MAX
-                && let Ok(next) = self.rx.try_recv()
-            {
-                self.backlog.push_back(next);
-            }
-            if self.backlog.len() == before {
-                break;
-            }
-        }
-        self.await_handover().await;
     }
 }

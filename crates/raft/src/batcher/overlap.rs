@@ -1,6 +1,7 @@
-//! Decides when writes that arrive while entries are in flight get their own entry.
+//! Decides when queued writes get their entry: after the group's entries in flight, and with the node's next beat.
 
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
 
 use super::Batcher;
 use crate::round_pacer::NextRound;
@@ -17,10 +18,7 @@ impl Batcher {
         }
         if self.in_flight.is_empty() {
             self.is_paced = false;
-            if !self.backlog.is_empty() {
-                self.gather().await;
-            }
-            return NextRound::Now;
+            return if self.backlog.is_empty() { NextRound::Now } else { self.join_beat().await };
         }
         self.is_paced &= !self.backlog.is_empty();
         let passes_scripts = is_disabled(Safeguard::WaitingScriptStopsEntries);
@@ -32,7 +30,10 @@ impl Batcher {
         if !self.is_paced || next != NextRound::Now {
             return next;
         }
-        self.gather().await;
+        let next = self.join_beat().await;
+        if next != NextRound::Now {
+            return next;
+        }
         if passes_scripts {
             self.backlog.make_contiguous().sort_by_key(|unit| unit.has_scripts);
             self.is_paced = false;
@@ -44,5 +45,26 @@ impl Batcher {
             self.pacer.rule.suspend();
         }
         NextRound::AfterAnswer
+    }
+
+    /// Returns `Now` when it has gathered the writes for the node's next beat. Otherwise the backlog waits for that beat.
+    async fn join_beat(&mut self) -> NextRound {
+        // Scripts and holds take their time before they are proposed, so they would miss the beat's flush anyway.
+        let is_plain = !self.turns.is_active && self.backlog.iter().all(|unit| !unit.has_scripts);
+        if is_plain && self.replica.is_leader() {
+            let next = self.member.wait(&self.pacer);
+            if next != NextRound::Now {
+                self.is_paced = true;
+                return next;
+            }
+        }
+        self.member.gather().await;
+        while self.backlog.len() < BATCH_WRITES_MAX
+            && let Ok(next) = self.rx.try_recv()
+        {
+            self.backlog.push_back(next);
+        }
+        self.await_handover().await;
+        NextRound::Now
     }
 }

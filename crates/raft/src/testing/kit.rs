@@ -6,18 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, SystemClock, now};
 use raftcache_base::runtime::sim_clock::SimClock;
 use raftcache_base::runtime::task;
 use raftcache_base::transport::cluster_clock::ClusterClock;
 use raftcache_base::transport::sim::SimNetwork;
-use raftcache_base::transport::{
-    self, FrameKind, Handler, PeerRefusal, SharedTransport, Transport,
-};
+use raftcache_base::transport::{FrameKind, Handler, PeerRefusal, SharedTransport};
 use raftcache_core::codec::forward::{Deferred, Operations, Request, Response, Results};
 use raftcache_core::shard::machine::MachineConfig;
 use raftcache_core::types::Level;
@@ -37,6 +34,7 @@ use raftcache_storage::wal::Wal;
 use raftcache_storage::wal::sim_wal::{SimDisk, SimWal};
 use tokio_util::sync::CancellationToken;
 
+pub use super::wire::{Calls, Tapped, Wire, WiredTransport};
 use crate::election::heartbeat::Heartbeats;
 use crate::log::spill::LogTier;
 use crate::long_work::LongWork;
@@ -58,13 +56,14 @@ pub const WALL_MS: u64 = 1_800_000_000_000;
 pub struct NodeHandler {
     pub group: Arc<RwLock<Option<ShardGroup>>>,
     pub clock: Arc<ClusterClock>,
+    pub further: Arc<RwLock<BTreeMap<GroupId, ShardGroup>>>,
 }
 
 impl Handler for NodeHandler {
     fn handle(
         &self,
         from: NodeId,
-        _group: GroupId,
+        id: GroupId,
         kind: FrameKind,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
@@ -72,7 +71,7 @@ impl Handler for NodeHandler {
             let answer = self.clock.answer();
             return Box::pin(async move { Ok(answer) });
         }
-        let group = self.group.read().clone();
+        let group = self.further.read().get(&id).cloned().or_else(|| self.group.read().clone());
         Box::pin(async move {
             let group = group.ok_or_else(|| PeerRefusal("no such group".to_owned()))?;
             match kind {
@@ -97,137 +96,6 @@ async fn serve_reads(group: &ShardGroup, payload: Bytes) -> Result<Bytes, PeerRe
         Err(error) => Results::Failed(error),
     };
     Ok(Response { epoch, results, times: None, ran: None }.encode())
-}
-
-/// What becomes of a frame on its way out.
-pub enum Tapped {
-    Pass,
-    /// Sent twice; the caller hears the second answer.
-    Twice,
-    Replace(Bytes),
-    /// It is lost: no answer.
-    Lose,
-}
-
-type Tap = Box<dyn FnMut(NodeId, FrameKind, &Bytes) -> Tapped + Send>;
-
-#[derive(Clone, Copy, Default, Debug)]
-pub struct Calls {
-    pub calls: u64,
-    pub in_flight: u64,
-    pub in_flight_max: u64,
-}
-
-/// Counts calls by receiver and kind, and lets a test tamper with them.
-#[derive(Clone, Default)]
-pub struct Wire {
-    calls: Arc<Mutex<BTreeMap<(NodeId, u8), Calls>>>,
-    tap: Arc<Mutex<Option<Tap>>>,
-}
-
-impl Wire {
-    pub fn calls(&self, to: NodeId, kind: FrameKind) -> Calls {
-        self.calls.lock().get(&(to, kind.tag())).copied().unwrap_or_default()
-    }
-
-    pub fn calls_to(&self, to: NodeId) -> u64 {
-        self.calls.lock().iter().filter(|((n, _), _)| *n == to).map(|(_, c)| c.calls).sum()
-    }
-
-    pub fn tap(&self, tap: impl FnMut(NodeId, FrameKind, &Bytes) -> Tapped + Send + 'static) {
-        *self.tap.lock() = Some(Box::new(tap));
-    }
-
-    pub fn untap(&self) {
-        *self.tap.lock() = None;
-    }
-}
-
-pub struct WiredTransport {
-    pub inner: SharedTransport,
-    pub wire: Wire,
-}
-
-impl std::fmt::Debug for WiredTransport {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.inner.fmt(f)
-    }
-}
-
-impl Transport for WiredTransport {
-    fn call(
-        &self,
-        to: NodeId,
-        group: GroupId,
-        kind: FrameKind,
-        payload: Bytes,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
-        let key = (to, kind.tag());
-        {
-            let mut calls = self.wire.calls.lock();
-            let entry = calls.entry(key).or_default();
-            entry.calls += 1;
-            entry.in_flight += 1;
-            entry.in_flight_max = entry.in_flight_max.max(entry.in_flight);
-        }
-        let tapped = match self.wire.tap.lock().as_mut() {
-            Some(tap) => tap(to, kind, &payload),
-            None => Tapped::Pass,
-        };
-        let answer = match tapped {
-            Tapped::Pass => self.inner.call(to, group, kind, payload, deadline),
-            Tapped::Replace(payload) => self.inner.call(to, group, kind, payload, deadline),
-            Tapped::Twice => {
-                let first = self.inner.call(to, group, kind, payload.clone(), deadline);
-                let second = self.inner.call(to, group, kind, payload, deadline);
-                async move { futures_util::join!(first, second).1 }.boxed()
-            }
-            Tapped::Lose => async move {
-                tokio::time::sleep_until(deadline).await;
-                let detail = "lost by the test".to_owned();
-                Err(transport::Error::NoAnswer { peer: to, detail })
-            }
-            .boxed(),
-        };
-        let counted = InFlight { calls: Arc::clone(&self.wire.calls), key };
-        async move {
-            let _counted = counted;
-            answer.await
-        }
-        .boxed()
-    }
-
-    fn is_connected(&self, peer: NodeId) -> bool {
-        self.inner.is_connected(peer)
-    }
-
-    fn set_address(&self, peer: NodeId, address: &str) {
-        self.inner.set_address(peer, address);
-    }
-
-    fn call_address(
-        &self,
-        address: &str,
-        kind: FrameKind,
-        payload: Bytes,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, transport::Error>> {
-        self.inner.call_address(address, kind, payload, deadline)
-    }
-}
-
-struct InFlight {
-    calls: Arc<Mutex<BTreeMap<(NodeId, u8), Calls>>>,
-    key: (NodeId, u8),
-}
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        if let Some(entry) = self.calls.lock().get_mut(&self.key) {
-            entry.in_flight -= 1;
-        }
-    }
 }
 
 /// What outlives a crash of a node.
@@ -261,11 +129,32 @@ pub struct Options {
     pub dir: Option<PathBuf>,
     /// A write-ahead log for each of [`NODES`], instead of `wal`.
     pub wals: Vec<Arc<dyn Wal>>,
+    /// So many more groups share the nodes. They do not take part in crashes.
+    pub further_groups: u32,
 }
 
 impl Options {
     pub fn bare(seed: u64, bytes_max: u64) -> Self {
         Options { seed, bytes_max, bare: true, ..Options::default() }
+    }
+
+    fn start_group(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        ran_before: bool,
+        deps: ReplicaDeps,
+    ) -> BoxFuture<'static, Result<ShardGroup, StartError>> {
+        let machine = MachineConfig {
+            bytes_max: self.bytes_max,
+            hash_seed: 3,
+            versions_from: 0,
+            migrations_after: Default::default(),
+            owned: SlotSet::all(),
+            level: self.level,
+        };
+        let key = LogKey { group, replica: ReplicaId(node.0) };
+        ShardGroup::start(key, node, machine, Default::default(), ran_before, deps)
     }
 }
 
@@ -284,6 +173,7 @@ impl Default for Options {
             bare: false,
             dir: None,
             wals: Vec::new(),
+            further_groups: 0,
         }
     }
 }
@@ -292,6 +182,7 @@ pub struct Cluster {
     pub options: Options,
     pub network: SimNetwork,
     pub groups: BTreeMap<NodeId, ShardGroup>,
+    pub further: BTreeMap<NodeId, Vec<ShardGroup>>,
     pub clocks: BTreeMap<NodeId, Arc<SimClock>>,
     pub nodes: BTreeMap<NodeId, Machinery>,
     pub residencies: BTreeMap<NodeId, Arc<Residency>>,
@@ -319,6 +210,7 @@ impl Cluster {
             options,
             network: SimNetwork::new(seed),
             groups: BTreeMap::new(),
+            further: BTreeMap::new(),
             clocks: BTreeMap::new(),
             nodes: BTreeMap::new(),
             residencies: BTreeMap::new(),
@@ -332,7 +224,9 @@ impl Cluster {
             cluster.join(NodeId(id)).await;
         }
         let members: Vec<_> = (1..=3).map(|id| (ReplicaId(id), NodeId(id))).collect();
-        cluster.groups[&NodeId(1)].replica().initialize(&members).await.unwrap();
+        for group in [&cluster.groups[&NodeId(1)]].into_iter().chain(&cluster.further[&NodeId(1)]) {
+            group.replica().initialize(&members).await.unwrap();
+        }
         cluster
     }
 
@@ -369,7 +263,8 @@ impl Cluster {
         if self.options.bare && wal.is_none() {
             files = files.without_sync();
         }
-        let handler = NodeHandler { group: Arc::default(), clock: Arc::clone(&clock) };
+        let (group, further) = Default::default();
+        let handler = NodeHandler { group, further, clock: Arc::clone(&clock) };
         self.network.register(node, Arc::new(handler.clone()));
         let transport = self.connect(node, &clock);
         let interval = settings.heartbeat;
@@ -391,23 +286,20 @@ impl Cluster {
             send_rate: SendRate::new(u64::MAX),
             replay: Arc::default(),
             heartbeats: Heartbeats::start(interval, self.cancel.clone()),
+            beat: Default::default(),
+            spare_nodes: Default::default(),
             settings,
             metrics: Arc::clone(&self.metrics),
         };
-        let bytes_max = self.options.bytes_max;
-        let machine = MachineConfig {
-            bytes_max,
-            hash_seed: 3,
-            versions_from: 0,
-            migrations_after: Default::default(),
-            owned: SlotSet::all(),
-            level: self.options.level,
-        };
-        let key = LogKey { group: GROUP, replica: ReplicaId(node.0) };
-        let group =
-            ShardGroup::start(key, node, machine, Default::default(), ran_before, deps).await?;
+        let start = |group| self.options.start_group(group, node, ran_before, deps.clone());
+        let group = start(GROUP).await?;
         *handler.group.write() = Some(group.clone());
+        for id in (1..=self.options.further_groups).map(|more| GroupId(GROUP.0 + more)) {
+            let further = start(id).await?;
+            handler.further.write().insert(id, further);
+        }
         self.groups.insert(node, group);
+        self.further.insert(node, handler.further.read().values().cloned().collect());
         Ok(())
     }
 

@@ -3,4 +3,5 @@
 
 pub mod kit;
 pub mod spilling;
+mod wire;
 pub mod workload;

@@ -43,6 +43,7 @@ struct DiskState {
     keep_unflushed: bool,
     random: u64,
     flushes: u64,
+    flushes_of_entries: u64,
 }
 
 impl std::fmt::Debug for DiskState {
@@ -82,6 +83,7 @@ impl SimDisk {
             keep_unflushed: true,
             random: seed,
             flushes: 0,
+            flushes_of_entries: 0,
         };
         Arc::new(SimDisk { state: Mutex::new(state) })
     }
@@ -172,6 +174,11 @@ impl SimDisk {
     pub fn flushes(&self) -> u64 {
         self.state.lock().flushes
     }
+
+    /// Those of the flushes that had entries. A real log flushes no commit index by itself.
+    pub fn flushes_of_entries(&self) -> u64 {
+        self.state.lock().flushes_of_entries
+    }
 }
 
 fn refused() -> Error {
@@ -208,6 +215,8 @@ impl DiskState {
         // `remove` may have taken some of them out.
         let count = count.min(self.pending.len());
         let flushed: Vec<UnflushedOp> = self.pending.drain(..count).collect();
+        let has_entries = flushed.iter().any(|it| matches!(it.op, WalOp::Append(_)));
+        self.flushes_of_entries += u64::from(has_entries);
         let mut due = Vec::new();
         for mut pending in flushed {
             due.extend(pending.done.take());

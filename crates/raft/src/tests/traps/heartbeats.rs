@@ -88,6 +88,8 @@ async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
             send_rate: SendRate::new(u64::MAX),
             replay: Arc::default(),
             heartbeats: Heartbeats::start(interval, cancel.clone()),
+            beat: Default::default(),
+            spare_nodes: Default::default(),
             settings: RaftSettings::default(),
             metrics: Arc::clone(&metrics),
         };
