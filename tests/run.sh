@@ -5,6 +5,7 @@
 # commit's. With REQUIRE_PROGRAMS=1, a test that lacks a program fails the run. SLOWEST=30 lists the slowest tests.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
+. tests/share.sh
 
 cargo="${CARGO:-cargo}"
 workspace=(--workspace --exclude raftcache-test-support --locked)
@@ -15,7 +16,6 @@ lanes=()
 trap 'for lane in ${lanes[@]+"${lanes[@]}"}; do kill -- "-$lane" 2> /dev/null; done; rm -rf "$output"' EXIT
 started=$SECONDS
 status=0
-shares=16
 # The default of macOS, which is too low for a cluster in one process.
 if [[ "$(ulimit -n)" == 256 ]]; then ulimit -Sn 10240; fi
 
@@ -40,20 +40,6 @@ tests_of() {
       if (!found) refuse("no test begins with")
     }
   ' "$@"
-}
-
-# Sets SHARE to the commit's, unless it is set.
-choose_share() {
-  local commit
-  if [[ -z "${SHARE:-}" ]]; then
-    # An unpacked archive has no commit.
-    commit="$(git rev-parse HEAD 2> /dev/null)" || commit=0
-    SHARE=$((16#${commit:0:7} % shares + 1))
-  fi
-  if [[ "$SHARE" != none ]] && ! seq "$shares" | grep -xF -- "$SHARE" > /dev/null; then
-    echo "SHARE is $SHARE; it must be none, or 1 to $shares" >&2
-    exit 2
-  fi
 }
 
 # Prints the tests of SHARE. They are dealt in the order of their names, so the tests of a slow module part.

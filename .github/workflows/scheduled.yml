@@ -1,4 +1,5 @@
-# Runs each night what takes too long for each change: both tiers of tests, and the upgrade from each release.
+# Runs each night what takes too long for each change: both tiers of tests, the checks that take turns in CI, and the
+# upgrade from each release.
 # actionlint accepts this file, but it has not run on GitHub yet.
 name: Scheduled
 
@@ -20,7 +21,7 @@ defaults:
 jobs:
   test-all:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 330
     # As in ci.yml. Privileged, so that the tests can mount small disks.
     container:
       image: rust:1.100-bookworm
@@ -47,6 +48,11 @@ jobs:
         run: |
           export PATH="$PWD/target/python/bin:$PWD/target/oracles/bin:$PATH:$PWD/target/conda/bin"
           make test-all SLOWEST=60
+      - name: Run the checks that take turns in CI
+        if: ${{ !cancelled() }}
+        run: |
+          rustup component add clippy rustfmt
+          CHECKS=all SHARE=none .ci/run
 
   # The container of test-all has no Docker engine.
   containers:
