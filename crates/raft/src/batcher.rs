@@ -65,7 +65,7 @@ use self::reaping::Reaping;
 use self::riders::Riders;
 use self::ticks::Ticks;
 use self::turns::Turns;
-use crate::beat::{WriteBeat, BeatMember};
+use crate::beat::{BeatMember, WriteBeat};
 use crate::cross_shard::link::BatchLink;
 use crate::delay::{DelayWatch, refusal};
 use crate::local_shares::LocalShares;
