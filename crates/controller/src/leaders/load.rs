@@ -392,7 +392,7 @@ mod tests {
     #[test]
     fn nine_tenths_of_the_operations_move_all_leaders_at_once() {
         assert_eq!(Scene::new(6).first_moves_under([450, 50, 0], 0), Some((2, 4)));
-        assert_eq!(Scene::new(6).first_moves_under([450, 50, 0], 100), Some((4, 4)), "slots first");
+        assert_eq!(Scene::new(6).first_moves_under([450, 50, 0], 450), Some((4, 4)), "slots first");
         assert_eq!(Scene::new(6).first_moves_under([499, 0, 0], 0), None);
         assert_eq!(Scene::new(6).first_moves_under([8_900, 1_100, 0], 0), None);
         let mut scene = Scene::new(6);

@@ -28,8 +28,8 @@ const GATHER_AFTER: Duration = Duration::from_secs(30);
 /// Less data moves so quickly that a wrong decision costs little.
 const SMALL_BYTES: u64 = 64 << 20;
 const GATHER_SMALL_AFTER: Duration = Duration::from_secs(5);
-/// Spanning requests a second that gather such data at once, the first time.
-const HEAVY_RATE_MIN: u64 = 100;
+/// Writes a second of spanning requests that gather such data at once, the first time. Long pipelines are few requests.
+const HEAVY_RATE_MIN: u64 = 500;
 /// The load may have begun just before the first of these seconds ended.
 const HEAVY_SECONDS: usize = 2;
 /// Each cycle doubles the wait before the slots gather again. One run of a script that leaves its shard sends all its runs

@@ -15,7 +15,7 @@ const SECONDS_MAX: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestCounts {
     pub operations: u64,
-    /// Requests that went to the coordinator.
+    /// The writes caused by requests that went to the coordinator.
     pub spanning: u64,
 }
 

@@ -132,8 +132,8 @@ impl HotKeys {
     }
 
     fn totals(&self) -> RequestCounts {
-        let [spanning_requests, ..] = &self.write_counters;
-        RequestCounts { operations: self.operations(), spanning: spanning_requests.get() }
+        let [_, spanning, _] = &self.write_counters;
+        RequestCounts { operations: self.operations(), spanning: spanning.get() }
     }
 
     /// Keeps the list up to date until `cancel`.

@@ -137,7 +137,7 @@ fn a_fifth_of_the_writes_gathers_the_slots_beside_any_number_of_reads() {
     }
 }
 
-/// Sets the spanning requests of the last seconds, the newest first.
+/// Sets the spanning writes of the last seconds, the newest first.
 fn with_seconds(mut scene: SplitScene, rates: &[u64]) -> SplitScene {
     let counts = |spanning| RequestCounts { operations: 10_000, spanning };
     scene.view.last_seconds =
@@ -148,10 +148,10 @@ fn with_seconds(mut scene: SplitScene, rates: &[u64]) -> SplitScene {
 #[test]
 fn a_second_of_heavy_load_gathers_little_data_at_once() {
     let cases: [(&[u64], u64, u64); 6] = [
-        (&[100, 100, 0], SMALL_BYTES - 1, 0),
-        (&[100, 100, 0], 2 * SMALL_BYTES, 30),
-        (&[9_000, 99], 0, 5),
-        (&[99, 9_000], 0, 5),
+        (&[500, 500, 0], SMALL_BYTES - 1, 0),
+        (&[500, 500, 0], 2 * SMALL_BYTES, 30),
+        (&[9_000, 499], 0, 5),
+        (&[499, 9_000], 0, 5),
         (&[9_000], 0, 5),
         (&[], 0, 5),
     ];
@@ -160,7 +160,7 @@ fn a_second_of_heavy_load_gathers_little_data_at_once() {
         assert_eq!(policy().is_urgent(&scene.machine.table(), &scene.view), wait != 5);
         assert_eq!(decisions(&mut scene, bytes), [(wait, Layout(Gather))], "{rates:?}");
     }
-    let mut scene = with_seconds(spanning(), &[100; 2]);
+    let mut scene = with_seconds(spanning(), &[500; 2]);
     scene.leader().writes.local += 1;
     assert_eq!(decisions(&mut scene, 0), [], "most writes do not span shards");
 }
