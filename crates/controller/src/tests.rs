@@ -161,7 +161,6 @@ impl World {
             replay: Arc::default(),
             heartbeats: Heartbeats::start(beat, cancel.clone()),
             beat: Default::default(),
-            spare_nodes: Default::default(),
             settings: raft,
             metrics: Metrics::new(),
         };

@@ -426,7 +426,6 @@ async fn make_host(
         lag: Default::default(),
         heartbeats,
         beat: Default::default(),
-        spare_nodes: Default::default(),
         long_work: LongWork::default(),
         send_rate: SendRate::new(config.raft.snapshot_rate_max),
         settings: config.raft.clone(),

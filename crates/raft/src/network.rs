@@ -48,7 +48,6 @@ use crate::replication::digests::Digests;
 use crate::replication::follower_pacing::FollowerPacing;
 use crate::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use crate::replication::send_rate::SendRate;
-use crate::replication::spare_nodes::SpareNodes;
 use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::snapshot::build::BuildStatus;
@@ -180,18 +179,13 @@ impl NetworkContext {
         (files, builds): (Arc<SnapshotFiles>, Arc<BuildStatus>),
         digests: Arc<Digests>,
         applied: Arc<dyn Fn() -> Option<LogId> + Send + Sync>,
-        (log, spare_nodes): (LogStore, SpareNodes),
+        log: LogStore,
         (lost, clock, settings): (LostReplicas, Arc<LogClock>, &RaftSettings),
     ) -> Self {
         NetworkContext {
             own: key.replica,
             group: key.group,
-            pacing: Arc::new(FollowerPacing::new(
-                key,
-                log.clone(),
-                Arc::clone(&clock),
-                spare_nodes,
-            )),
+            pacing: Arc::new(FollowerPacing::new(key, log.clone(), Arc::clone(&clock))),
             transport,
             files,
             builds,

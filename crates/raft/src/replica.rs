@@ -66,7 +66,6 @@ use crate::replication::copies::Copies;
 use crate::replication::digests::Digests;
 use crate::replication::lost_replicas::LostReplicas;
 use crate::replication::send_rate::SendRate;
-use crate::replication::spare_nodes::SpareNodes;
 use crate::safeguards::RaftSafeguards as _;
 use crate::settings::RaftSettings;
 use crate::snapshot::build::BuildStatus;
@@ -103,7 +102,6 @@ pub struct ReplicaDeps {
     pub replay: Arc<ReplayProgress>,
     pub heartbeats: Heartbeats,
     pub beat: WriteBeat,
-    pub spare_nodes: SpareNodes,
     pub long_work: LongWork,
     pub settings: RaftSettings,
     pub metrics: Arc<Metrics>,
@@ -219,7 +217,7 @@ impl<M: StateMachine> Replica<M> {
             (Arc::clone(&deps.files), Arc::clone(&builds)),
             Arc::clone(&digests),
             applied_of(&machine),
-            (log.clone(), deps.spare_nodes.clone()),
+            log.clone(),
             (deps.lost.clone(), Arc::clone(&clock), &deps.settings),
         );
         let factory = NetworkFactory::<M> { context: context.clone(), machine: PhantomData };

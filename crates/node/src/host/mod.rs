@@ -44,7 +44,6 @@ use raftcache_raft::long_work::LongWork;
 use raftcache_raft::replica::{ReplicaDeps, StartError};
 use raftcache_raft::replication::lost_replicas::LostReplicas;
 use raftcache_raft::replication::send_rate::SendRate;
-use raftcache_raft::replication::spare_nodes::SpareNodes;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
@@ -73,7 +72,6 @@ pub struct Host {
     pub(crate) is_cpu_busy: std::sync::atomic::AtomicBool,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) beat: WriteBeat,
-    pub(crate) spare_nodes: SpareNodes,
     pub(crate) send_rate: SendRate,
     pub(crate) long_work: LongWork,
     pub(crate) settings: RaftSettings,
@@ -174,7 +172,6 @@ impl Host {
             long_work: self.long_work.clone(),
             heartbeats: self.heartbeats.clone(),
             beat: self.beat.clone(),
-            spare_nodes: self.spare_nodes.clone(),
             settings: self.settings.clone(),
             metrics: Arc::clone(&self.metrics),
         })

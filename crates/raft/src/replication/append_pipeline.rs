@@ -101,12 +101,12 @@ where
             self.pause = None;
             return;
         };
-        let PeerNetwork { context, target, node, .. } = &*self.network;
-        let is_spare = sent.last != sent.prev && context.pacing.on_matched(*target, *node, last);
+        let pacing = &self.network.context.pacing;
+        let is_spare = sent.last != sent.prev && pacing.on_matched(self.network.target, last);
         if std::mem::take(&mut self.skips_pause) || !is_spare || !sent.is_small {
             self.pause = None;
         } else if self.pause.is_none() && self.network.has_log_time() {
-            self.pause = context.pacing.pause(*node, last);
+            self.pause = Some(pacing.pause(last.index));
         }
     }
 

@@ -16,7 +16,6 @@ use tokio::sync::Notify;
 use crate::election::quorum::is_majority;
 use crate::log::store::LogStore;
 use crate::log_clock::LogClock;
-use crate::replication::spare_nodes::SpareNodes;
 use crate::types::LogId;
 
 /// A pause checks this often whether the follower is needed. If another one stalls, a write waits for two checks.
@@ -36,9 +35,8 @@ pub(crate) struct FollowerPacing {
     lag_us: u64,
     log: LogStore,
     clock: Arc<LogClock>,
-    spare_nodes: SpareNodes,
-    /// Each voter's node, and the newest entry that it acknowledged. Held for moments.
-    matched: Mutex<BTreeMap<ReplicaId, (NodeId, LogId)>>,
+    /// The newest entry that each voter acknowledged. Held for moments.
+    matched: Mutex<BTreeMap<ReplicaId, LogId>>,
     /// The last term whose leadership was handed over.
     handed_over: AtomicU64,
     /// The node that waits for a commit index, and that index. A torn pair only costs a frame or a delay.
@@ -62,25 +60,15 @@ pub(crate) struct AppendPause {
 }
 
 impl FollowerPacing {
-    pub(crate) fn new(
-        key: LogKey,
-        log: LogStore,
-        clock: Arc<LogClock>,
-        shared: SpareNodes,
-    ) -> Self {
+    pub(crate) fn new(key: LogKey, log: LogStore, clock: Arc<LogClock>) -> Self {
         let is_shard = key.group != GroupId::CONTROLLER;
-        // The controller's contests have their own times.
-        let (lag_us, spare_nodes) = match is_shard {
-            true => (SHARD_LAG_US, shared),
-            false => (CONTROLLER_LAG_US, SpareNodes::default()),
-        };
+        let lag_us = if is_shard { SHARD_LAG_US } else { CONTROLLER_LAG_US };
         let (matched, handed_over, urgent, awaited, hurried) = Default::default();
         FollowerPacing {
             own: key.replica,
             lag_us,
             log,
             clock,
-            spare_nodes,
             matched,
             handed_over,
             urgent,
@@ -124,16 +112,16 @@ impl FollowerPacing {
 
     /// Records that `follower` acknowledged `last`. True if a majority had it before. The commit index alone does not
     /// show that: a busy leader reads several answers before openraft counts the first.
-    pub(crate) fn on_matched(&self, follower: ReplicaId, node: NodeId, last: LogId) -> bool {
+    pub(crate) fn on_matched(&self, follower: ReplicaId, last: LogId) -> bool {
         let is_committed = Some(last) <= self.log.committed();
         let is_flushed = self.log.timer().is_flushed(last.index);
         let mut matched = self.matched.lock();
-        matched.insert(follower, (node, last));
+        matched.insert(follower, last);
         self.clock.with_voters(|halves| {
             matched.retain(|id, _| halves.iter().any(|half| half.contains(id)));
             let holds = |id: &ReplicaId| match *id == self.own {
                 true => is_flushed,
-                false => *id != follower && matched.get(id).is_some_and(|(_, of)| *of >= last),
+                false => *id != follower && matched.get(id) >= Some(&last),
             };
             is_committed || is_majority(halves, holds)
         })
@@ -145,22 +133,18 @@ impl FollowerPacing {
     }
 
     /// Begins a pause. Its times are multiples of the node's clock, so that all groups led here share the wake-up, the
-    /// message and the follower's flush. `None` if other groups need the follower's node.
-    pub(crate) fn pause(&self, spare: NodeId, last: LogId) -> Option<AppendPause> {
+    /// message and the follower's flush.
+    pub(crate) fn pause(&self, matched: u64) -> AppendPause {
         let (at, boot_us) = (now(), self.clock.boot_us());
-        let contest = (boot_us / self.lag_us).div_ceil(CONTEST_EVERY);
-        let matched = self.matched.lock();
-        let faster = matched.values().filter(|(node, of)| *node != spare && *of >= last);
-        let may_pause = self.spare_nodes.choose(contest, spare, faster.map(|(node, _)| *node));
         let next = |step_us: u64| at + Duration::from_micros(step_us - boot_us % step_us);
-        may_pause.then(|| AppendPause {
+        AppendPause {
             check_at: next(CHECK_US),
             ends_in_contest: (boot_us / self.lag_us).is_multiple_of(CONTEST_EVERY),
             until: next(self.lag_us),
-            matched: last.index,
+            matched,
             // The first check may come at once.
             expected: 0,
-        })
+        }
     }
 
     /// Call it at `check_at`. False if the pause is over.

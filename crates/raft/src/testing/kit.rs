@@ -287,7 +287,6 @@ impl Cluster {
             replay: Arc::default(),
             heartbeats: Heartbeats::start(interval, self.cancel.clone()),
             beat: Default::default(),
-            spare_nodes: Default::default(),
             settings,
             metrics: Arc::clone(&self.metrics),
         };

@@ -89,7 +89,6 @@ async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
             replay: Arc::default(),
             heartbeats: Heartbeats::start(interval, cancel.clone()),
             beat: Default::default(),
-            spare_nodes: Default::default(),
             settings: RaftSettings::default(),
             metrics: Arc::clone(&metrics),
         };

@@ -55,7 +55,7 @@ async fn connection(network: &SimNetwork, lost: LostReplicas) -> PeerNetwork<Mac
         (Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap()), Arc::default()),
         Arc::new(Digests::default()),
         Arc::new(|| None),
-        (LogStore::open(key, None, Recovered::default()).unwrap(), Default::default()),
+        LogStore::open(key, None, Recovered::default()).unwrap(),
         (lost, Arc::new(clock), &RaftSettings::default()),
     );
     let mut factory = NetworkFactory::<Machine> { context, machine: PhantomData };
