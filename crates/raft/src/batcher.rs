@@ -124,6 +124,41 @@ pub struct BatchQueue {
 }
 
 impl BatchQueue {
+    /// Also returns the batcher's ends of its channels.
+    fn new(
+        replica: &Replica<Machine>,
+        beat: WriteBeat,
+        metrics: &RaftMetrics,
+    ) -> (Self, mpsc::Receiver<QueuedUnit>, mpsc::Receiver<Box<Delivery>>, Riders) {
+        let settings = replica.settings();
+        let (tx, rx) = mpsc::channel(BUDGET_SHARES * settings.queue_operations_max);
+        let (inbox_tx, inbox) = mpsc::channel(MESSAGES_MAX);
+        let (riders_tx, riders) = Riders::new();
+        let parts = Arc::new(PartWriter::new(replica.clone(), metrics.batch_bytes.clone()));
+        let queue = BatchQueue {
+            tx,
+            inbox: inbox_tx,
+            link: Arc::default(),
+            handover: Arc::default(),
+            riders: riders_tx,
+            queued: Arc::default(),
+            queued_bytes: Arc::default(),
+            capacity: Arc::new(AtomicUsize::new(usize::MAX)),
+            refused_at_capacity: Arc::default(),
+            tick: Arc::default(),
+            limit: settings.queue_operations_max,
+            bytes_limit: settings.queue_size_max,
+            shares: LocalShares::default(),
+            delay: settings.delay(),
+            timers: Timers::default(),
+            beat,
+            parts,
+            #[cfg(test)]
+            panics: Arc::default(),
+        };
+        (queue, rx, inbox, riders)
+    }
+
     /// Queues writes as one unit and waits for their replies.
     pub fn write(&self, writes: Vec<Write>, deadline: Instant) -> impl Future<Output = UnitResult> {
         self.enqueue(writes, false, EntryForm::Shared, deadline)
@@ -308,32 +343,8 @@ impl Batcher {
         metrics: &RaftMetrics,
     ) -> (BatchQueue, Batcher) {
         let settings = replica.settings();
-        let (tx, rx) = mpsc::channel(BUDGET_SHARES * settings.queue_operations_max);
-        let (inbox_tx, inbox) = mpsc::channel(MESSAGES_MAX);
-        let (riders_tx, riders) = Riders::new();
         let seconds = |queue: &str| metrics.queue_delay.with_label_values(&[queue]);
-        let parts = Arc::new(PartWriter::new(replica.clone(), metrics.batch_bytes.clone()));
-        let queue = BatchQueue {
-            tx,
-            inbox: inbox_tx,
-            link: Arc::default(),
-            handover: Arc::default(),
-            riders: riders_tx,
-            queued: Arc::default(),
-            queued_bytes: Arc::default(),
-            capacity: Arc::new(AtomicUsize::new(usize::MAX)),
-            refused_at_capacity: Arc::default(),
-            tick: Arc::default(),
-            limit: settings.queue_operations_max,
-            bytes_limit: settings.queue_size_max,
-            shares: LocalShares::default(),
-            delay: settings.delay(),
-            timers: Timers::default(),
-            beat: beat.clone(),
-            parts: Arc::clone(&parts),
-            #[cfg(test)]
-            panics: Arc::default(),
-        };
+        let (queue, rx, inbox, riders) = BatchQueue::new(&replica, beat.clone(), metrics);
         let batcher = Batcher {
             pacer: RoundPacer::new(settings),
             member: BeatMember::new(beat),
@@ -362,7 +373,7 @@ impl Batcher {
             reaping: Reaping::default(),
             gate: LimitGate::new(quota, seconds("shard_quota")),
             scripts,
-            parts,
+            parts: Arc::clone(&queue.parts),
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
             callers: VecDeque::new(),

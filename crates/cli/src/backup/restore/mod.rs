@@ -141,15 +141,7 @@ async fn restore(
     let filter = args.filter.clone().for_restore(closed_only.then(|| closed_slots.clone()));
     let directory = directory.filtered(filter);
     let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
-    let present_keys = PresentKeys {
-        comparer: KeyComparer::new(target).with_conflicts(merge.is_some()),
-        report: DifferenceReport::new(&args.differences, "backup")?,
-        written_queues: WrittenQueues::default(),
-        closed_slots,
-        merge,
-        replace,
-        is_dry_run: dry_run,
-    };
+    let present_keys = present_keys_of(target, &args, closed_slots)?;
     let inventory = Inventory::verify(&directory, &mut progress).await?;
     destination.check(&inventory)?;
     let checkpoints = read_checkpoints(target, &directory, &inventory, &present_keys, &args);
@@ -194,6 +186,22 @@ async fn restore(
     let is_complete =
         Box::pin(conclude(&connections, &mut restored, checkpoints, plan, closed, &args)).await?;
     after_output(target.show(&restored, Restored::text), is_complete && !restored.has_differences())
+}
+
+fn present_keys_of(
+    target: &Target,
+    args: &RestoreArgs,
+    closed_slots: SlotSet,
+) -> anyhow::Result<PresentKeys> {
+    Ok(PresentKeys {
+        comparer: KeyComparer::new(target).with_conflicts(args.merge.is_some()),
+        report: DifferenceReport::new(&args.differences, "backup")?,
+        written_queues: WrittenQueues::default(),
+        closed_slots,
+        merge: args.merge,
+        replace: args.replace,
+        is_dry_run: args.dry_run,
+    })
 }
 
 async fn restoring_node(connections: &Connections<'_>) -> Result<NodeConnection, Error> {

@@ -63,6 +63,14 @@ fn machine() -> Machine {
     })
 }
 
+async fn until_it_leads(replica: &Replica<Machine>) {
+    let deadline = now() + Duration::from_secs(30);
+    while replica.barrier(now() + Duration::from_secs(1)).await.is_err() {
+        assert!(now() < deadline, "who initializes a group leads it");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// Frames to one peer, and the moments at which they left, in five seconds of idle groups.
 async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
     crate::runtime::seed_thread(1);
@@ -111,11 +119,7 @@ async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
         replica.initialize(&members).await.unwrap();
     }
     for replica in &first {
-        let deadline = now() + Duration::from_secs(30);
-        while replica.barrier(now() + Duration::from_secs(1)).await.is_err() {
-            assert!(now() < deadline, "who initializes a group leads it");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        until_it_leads(replica).await;
     }
     // Idle: what was to be replicated has been.
     tokio::time::sleep(Duration::from_secs(2)).await;
