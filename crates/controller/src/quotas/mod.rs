@@ -273,6 +273,7 @@ impl Quotas {
                 may_grow: false,
                 may_claim,
                 keeps_limit: false,
+                is_floor: true,
                 epoch,
             };
         }
@@ -281,7 +282,8 @@ impl Quotas {
         let reservation = table.backups.reservation(self.controller.inner.settings.clock.wall_ms());
         let reserved = reservation.filter(|_| !is_pressed).and_then(|limits| limits.get(&shard));
         let least = least.max(reserved.copied().unwrap_or(0));
-        LimitPlan { bytes_max: usable.max(least), step, may_grow, may_claim, keeps_limit, epoch }
+        let bytes_max = usable.max(least);
+        LimitPlan { bytes_max, step, may_grow, may_claim, keeps_limit, is_floor: false, epoch }
     }
 
     /// The other shards on this node whose next offer `shard` could take.

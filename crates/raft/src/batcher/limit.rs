@@ -45,6 +45,8 @@ pub struct LimitPlan {
     pub may_claim: bool,
     /// A higher limit stays: during an automatic split, it falls only by the bytes that move away.
     pub keeps_limit: bool,
+    /// `bytes_max` is below the quota, so that the limit follows the shard's size down. Kept keys may grow beyond it.
+    pub is_floor: bool,
     /// The epoch of the routing table while quotas follow slots; otherwise 0.
     pub epoch: RoutingEpoch,
 }
@@ -91,7 +93,7 @@ impl QuotaLink {
             let excess = room_above_quota(plan, machine);
             (plan.may_claim || excess > 0) && growth > machine.unprotected_room() - excess
         };
-        replica.try_with_machine(needs).unwrap_or(plan.may_claim)
+        replica.try_with_machine(needs).unwrap_or(true)
     }
 
     /// Logical bytes that the waiting write needs beside the kept keys; 0 if none waits for that.
@@ -283,11 +285,11 @@ impl LimitGate {
         let excess = room_above_quota(plan, machine);
         let may_trim = excess > 0 && !is_fixed(machine) && !is_moving_quota(plan, machine);
         let awaits = self.awaits_room(plan, machine, excess > 0 && !may_trim);
-        let free_room = (awaits || may_trim).then(|| machine.unprotected_room() - excess);
+        let free_room = (awaits || may_trim).then(|| FreeRoom::new(machine, excess, awaits));
         match self.units_that_fit(machine, backlog, holds, free_room) {
             0 if self.in_flight.is_empty() => {
-                let room = room_for(&backlog[0]);
-                let room = if free_room.is_some_and(|free| room > free) { room } else { 0 };
+                let lacks_room = free_room.is_some_and(|free| free.is_too_small(0, &backlog[0]));
+                let room = if lacks_room { room_for(&backlog[0]) } else { 0 };
                 if room > 0 && !awaits && !holds {
                     return self.resize(limit - excess.min(TRIM_BYTES_MAX));
                 }
@@ -337,7 +339,7 @@ impl LimitGate {
         machine: &Machine,
         backlog: &mut VecDeque<QueuedUnit>,
         holds: bool,
-        free_room: Option<u64>,
+        free_room: Option<FreeRoom>,
     ) -> usize {
         let (held, mut added) = (machine.charged_bytes(), self.growth_in_flight());
         for (at, unit) in backlog.iter_mut().enumerate() {
@@ -350,7 +352,7 @@ impl LimitGate {
             };
             added += unit.growth;
             let evicts = holds && held + added > machine.bytes_max();
-            let lacks_room = |free| added > free && added - unit.growth + room_for(unit) > free;
+            let lacks_room = |free: FreeRoom| free.is_too_small(added - unit.growth, unit);
             let waits = unit.growth > 0 && (evicts || free_room.is_some_and(lacks_room));
             if waits || at == BATCH_WRITES_MAX || is_exclusive(&unit.writes) {
                 return at;
@@ -486,6 +488,34 @@ impl LimitGate {
     }
 }
 
+/// The logical bytes that writes may take beside the kept keys.
+#[derive(Clone, Copy)]
+struct FreeRoom {
+    /// Within the quota.
+    for_kept_keys: u64,
+    /// Within the limit. Unbounded if a write that exceeds it does not wait: apply refuses that write.
+    for_all: u64,
+}
+
+impl FreeRoom {
+    /// `excess` is the `room_above_quota`.
+    fn new(machine: &Machine, excess: u64, awaits: bool) -> Self {
+        let room = machine.unprotected_room();
+        FreeRoom { for_kept_keys: room - excess, for_all: if awaits { room } else { u64::MAX } }
+    }
+
+    /// Whether `unit` lacks room after writes that add `earlier` bytes.
+    fn is_too_small(self, earlier: u64, unit: &QueuedUnit) -> bool {
+        if earlier + unit.growth <= self.for_kept_keys {
+            return false;
+        }
+        let room = room_for(unit);
+        // Without any growth, only the unit's largest cache entry is left.
+        let kept = room - Machine::room_for(&unit.writes, 0);
+        earlier + room > self.for_all || (kept > 0 && earlier + kept > self.for_kept_keys)
+    }
+}
+
 /// The part of a unit's growth that must fit beside the kept keys.
 fn room_for(unit: &QueuedUnit) -> u64 {
     Machine::room_for(&unit.writes, unit.growth)
@@ -496,7 +526,8 @@ fn room_for(unit: &QueuedUnit) -> u64 {
 fn room_above_quota(plan: LimitPlan, machine: &Machine) -> u64 {
     match machine.bytes_max().saturating_sub(plan.bytes_max) {
         0 => 0,
-        _ if !machine.spares_kept_keys() || plan.keeps_limit || is_outdated(plan, machine) => 0,
+        _ if plan.keeps_limit || plan.is_floor => 0,
+        _ if !machine.spares_kept_keys() || is_outdated(plan, machine) => 0,
         above => above.min(machine.unprotected_room()),
     }
 }

@@ -29,6 +29,7 @@ const PLAN: LimitPlan = LimitPlan {
     may_grow: false,
     may_claim: false,
     keeps_limit: false,
+    is_floor: false,
     epoch: raftcache_core::types::RoutingEpoch(0),
 };
 

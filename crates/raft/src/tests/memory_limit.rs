@@ -34,6 +34,7 @@ fn plan(bytes_max: u64, may_grow: bool) -> LimitPlan {
         may_grow,
         may_claim: false,
         keeps_limit: false,
+        is_floor: false,
         epoch: Default::default(),
     }
 }
@@ -198,6 +199,28 @@ async fn kept_keys_do_not_replace_the_cache_entries_above_the_quota() {
         cluster.wait_equal().await;
         cluster.shutdown().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_entry_may_take_the_room_above_the_quota() {
+    let (_cluster, leader) = donor(false).await;
+    let kept = || leader.replica().with_machine(Machine::kept_bytes);
+    for number in (0..).take_while(|_| kept() + STEP * 3 / 4 < FIRST / 2) {
+        let push = redis(&format!("lpush jobs{} {}", number % 16, value()));
+        let replies = leader.write(vec![push], soon()).await.unwrap();
+        assert!(matches!(replies[..], [Reply::Resp(_)]), "{replies:?}");
+    }
+    put(&leader, "page", &"v".repeat(STEP as usize)).await.unwrap();
+    assert!(get(&leader, "page", Consistency::Quorum).await.unwrap().is_some());
+    assert_eq!(stats(&leader).bytes_max, FIRST);
+}
+
+#[tokio::test(start_paused = true)]
+async fn kept_keys_grow_beyond_a_floor_up_to_the_limit() {
+    let (_cluster, leader) = donor(false).await;
+    leader.quota().follow(LimitPlan { is_floor: true, ..plan(FIRST / 2, false) }, Vec::new());
+    let kept = fill_queue(&leader).await;
+    assert!(kept > FIRST * 3 / 4, "{kept} bytes kept");
 }
 
 #[tokio::test(start_paused = true)]
