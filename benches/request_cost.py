@@ -1,6 +1,6 @@
-"""Instructions and allocations of a Redis command in three nodes together, from socket to socket, counted by callgrind.
+"""Instructions, misses of the instruction cache and allocations of a Redis command in three nodes together, counted by callgrind.
 
-The instructions leave out openraft's own functions. During the count, the nodes' clocks advance only by fixed steps.
+The instructions and the misses leave out openraft's own functions. During the count, the nodes' clocks advance only by fixed steps.
 In real time, their timers would add the more, the slower the machine is.
 `make bench-instructions` runs it with --check. If that fails, it prints the counts in the form of EXPECTED.
 """
@@ -46,7 +46,11 @@ SETTINGS: dict[str, object] = {
 # In the dev profile, openraft's checks of its own state cost more than all the rest of a write.
 UNCOUNTED = re.compile(r"<?(openraft|validit)::")
 RUSTIX_CLOCK = re.compile(r"^(\w+) [bB] \w*rustix\w*13CLOCK_GETTIME", re.MULTILINE)
-OWN_COUNTS = re.compile(r"^[-+*\d]+ (\d+)$", re.MULTILINE)
+# Bytes, ways and bytes of a line. callgrind would otherwise simulate the caches of this machine.
+CACHES = ["--I1=32768,8,64", "--D1=32768,8,64", "--LL=8388608,16,64"]
+# After a position come the events Ir, Dr, Dw, I1mr and others. callgrind leaves out zeros at the end.
+INSTRUCTIONS = re.compile(r"^[-+*\d]+ (\d+)", re.MULTILINE)
+MISSES = re.compile(r"^[-+*\d]+ \d+ \d+ \d+ (\d+)", re.MULTILINE)
 ALLOCATIONS = re.compile(r"^cfn=mi_w?(?:m|z|re)alloc(?:_small|_aligned)?\ncalls=(\d+)", re.MULTILINE)
 
 
@@ -54,6 +58,7 @@ class Cost(NamedTuple):
     """Of one command."""
 
     instructions: float
+    misses: float
     allocations: float
 
 
@@ -90,16 +95,18 @@ LOADS = {
 }
 # Rust 1.100 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(40_400, 4.3),
-    ("GET", "pipelined"): Cost(10_700, 1.2),
-    ("SET", "unpipelined"): Cost(73_700, 9.2),
-    ("GET", "unpipelined"): Cost(33_300, 4.5),
-    ("HGET", "unpipelined"): Cost(39_700, 11.5),
-    ("SET", "forwarded"): Cost(81_700, 9.9),
-    ("GET", "forwarded"): Cost(40_400, 7.2),
+    ("SET", "pipelined"): Cost(41_000, 989, 4.2),
+    ("GET", "pipelined"): Cost(10_800, 218, 1.2),
+    ("SET", "unpipelined"): Cost(76_000, 4354, 9.5),
+    ("GET", "unpipelined"): Cost(34_000, 2731, 4.5),
+    ("HGET", "unpipelined"): Cost(40_200, 3111, 11.5),
+    ("SET", "forwarded"): Cost(83_600, 4431, 9.6),
+    ("GET", "forwarded"): Cost(41_100, 2562, 7.3),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.03
+# The misses also depend on where the linker puts each function.
+MISSES_TOLERANCE = 0.15
 # Below one more allocation a command.
 ALLOCATIONS_TOLERANCE = 0.8
 
@@ -170,7 +177,7 @@ class CountedCluster(LocalCluster):
             time.sleep(0.002)
 
     def program(self, node: Node) -> list[str | Path]:
-        flags = ["--quiet", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no"]
+        flags = ["--quiet", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no", "--cache-sim=yes", *CACHES]
         return ["env", f"LD_PRELOAD={self.clock_library}", "valgrind", *flags, f"--callgrind-out-file={node.data}-dump", self.binary]
 
     def preferred_leader(self) -> Node:
@@ -226,17 +233,19 @@ def run_on_all_keys(cluster: CountedCluster, node: Node, connections: list[socke
                 raise RuntimeError(f"{name} was answered with {received!r}")
 
 
-def by_function(profile: str) -> Counter[str]:
-    """Each function's own instructions. callgrind_annotate misreads calls that span dumps."""
+def by_function(profile: str, event: re.Pattern[str] = INSTRUCTIONS) -> Counter[str]:
+    """Each function's own count of an event. callgrind_annotate misreads calls that span dumps."""
     own: Counter[str] = Counter()
     for function in re.sub(r"\ncalls=.*\n.*", "", profile).split("\nfn=")[1:]:
-        own[function.partition("\n")[0]] += sum(map(int, OWN_COUNTS.findall(function)))
+        own[function.partition("\n")[0]] += sum(map(int, event.findall(function)))
     return own
 
 
 def cost_of(profile: str, units: float) -> Cost:
-    instructions = sum(count for name, count in by_function(profile).items() if not UNCOUNTED.match(name))
-    return Cost(instructions / units, sum(map(int, ALLOCATIONS.findall(profile))) / units)
+    def counted(event: re.Pattern[str]) -> float:
+        return sum(count for name, count in by_function(profile, event).items() if not UNCOUNTED.match(name)) / units
+
+    return Cost(counted(INSTRUCTIONS), counted(MISSES), sum(map(int, ALLOCATIONS.findall(profile))) / units)
 
 
 def measure(cluster: CountedCluster, node: Node, name: str, load: Load) -> tuple[Cost, str]:
@@ -262,7 +271,7 @@ def create_hashes(cluster: CountedCluster, leader: Node) -> None:
 
 
 def is_near(cost: Cost, expected: Cost) -> bool:
-    tolerances = Cost(INSTRUCTIONS_TOLERANCE * expected.instructions, ALLOCATIONS_TOLERANCE)
+    tolerances = Cost(INSTRUCTIONS_TOLERANCE * expected.instructions, MISSES_TOLERANCE * expected.misses, ALLOCATIONS_TOLERANCE)
     return all(abs(found - wanted) <= tolerance for found, wanted, tolerance in zip(cost, expected, tolerances, strict=True))
 
 
@@ -284,7 +293,8 @@ def main() -> None:
         for name, load in rows:
             cost, profile = measure(cluster, by_role[LOADS[load].at_leader], name, LOADS[load])
             costs[name, load] = cost
-            print(f"{f'{name}, {load}:':26} {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations", flush=True)
+            counts = f"{cost.instructions:7.0f} instructions, {cost.misses:5.0f} misses, {cost.allocations:6.2f} allocations"
+            print(f"{f'{name}, {load}:':26} {counts}", flush=True)
             if options.profiles:
                 options.profiles.mkdir(parents=True, exist_ok=True)
                 (options.profiles / f"{name}-{load}").write_text(profile)
@@ -292,7 +302,7 @@ def main() -> None:
         print("not compared: the expected costs are those of x86-64")
     elif options.check and (off := [row for row in rows if not is_near(costs[row], EXPECTED[row])]):
         for (name, load), cost in costs.items():
-            print(f'    ("{name}", "{load}"): Cost({round(cost.instructions, -2):_.0f}, {cost.allocations:.1f}),')
+            print(f'    ("{name}", "{load}"): Cost({round(cost.instructions, -2):_.0f}, {cost.misses:.0f}, {cost.allocations:.1f}),')
         sys.exit(f"off the costs that {__file__} expects: {off}")
 
 
