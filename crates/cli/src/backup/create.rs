@@ -1,4 +1,7 @@
 //! `raftcache backup create`: copies the shards and the settings, reads them back, and prunes older backups.
+//!
+//! The cluster's clock dates the backup and decides which keys have expired, so this machine's clock may be wrong. Only
+//! a backup of nodes of 0.1.5 is dated by this machine. The nodes send at `raft.snapshot_rate_max`.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;

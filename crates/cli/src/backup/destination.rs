@@ -1,4 +1,6 @@
 //! The names that the keys of a restore get.
+//!
+//! A prefix must keep each key's hash tag, so it cannot contain `{`. No name inside a value changes.
 
 use bytes::Bytes;
 use raftcache_core::types::Database;

@@ -1,4 +1,7 @@
 //! Keeps the memory for a restore reserved while it runs (docs/adr/0049-restores.md).
+//!
+//! A cluster has one reservation. It ends with the command, or 5 minutes after a kill, and automatic splits wait for
+//! it. If a shard gets none, the keys must fit without it. It does not cover the limit in entries or the shard memory.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! `script_runner` reads the cluster while its clients go on. One script reads the types, sizes and small values of many
 //! keys. A larger value is compared page by page with its `saved_value`. `report` names the keys that differ.
+//!
+//! Memory holds one saved value and a page of the cluster's. A JSON document is read whole, so one above
+//! `limits.request_max` counts as different. The comparison counts as a use of the key.
 
 mod json_numbers;
 mod paged_elements;

@@ -1,4 +1,8 @@
 //! Writes the RDB file. Data that its format cannot hold goes to `FILE.resp`, as commands.
+//!
+//! That is a stream with a length on which versions disagree, and in `portable` the TTLs of fields. For `valkey-9` it
+//! is also each Bloom filter. For the other formats it is also each document of 128 levels, and each library that calls
+//! `server.register_function`. The files are tested with Redis 7.0 and 8.8 and Valkey 9.1.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

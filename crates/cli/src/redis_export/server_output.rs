@@ -1,5 +1,8 @@
 //! Copies into a running server or cluster. Small values go in pipelines of `RESTORE`. A large one is built under
 //! another name and then renamed, so it appears whole, and no command but that of a document stalls the server.
+//!
+//! That name is `raftcache-export:*`, and expires ten minutes after an interruption. A document must fit the server's
+//! `proto-max-bulk-len`. A server before Redis 7.4 or Valkey 9 gets a hash without the TTLs of its fields.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

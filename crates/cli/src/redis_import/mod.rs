@@ -1,4 +1,12 @@
 //! `raftcache import`: copies the keys of a running Redis, Valkey or Dragonfly (docs/guide/migrating.md).
+//!
+//! Keys keep their deadlines, whatever `cache.default_ttl` and `limits.ttl_max` say. A value must fit a shard, but not
+//! `limits.value_max`. The plain import refuses a cluster that migrates a slot, and a replica without a link to its
+//! master: a scan of either could miss keys.
+//!
+//! An existing key differs if it has another type or value, or a deadline that is more than 2 s apart. Without
+//! `--delete-existing`, a key that the source has deleted looks like one of another source, so it does not change the
+//! exit code. Dragonfly's `FIELDTTL` is tested only against a stand-in.
 
 mod batch_upload;
 mod batch_writer;

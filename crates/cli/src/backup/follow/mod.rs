@@ -3,6 +3,10 @@
 //! This file takes the bases, and `followed_base` says when the next is due. An `archiver` stores the changes of one base:
 //! `cluster_reader` gets them from the nodes, and `segment_writer` writes them. It starts before its base, so that the logs
 //! need not last while that is copied.
+//!
+//! A gap, a damaged or missing file, or a time that goes back by over 5 s makes a new base due. No cut is stored after
+//! the command has been away for two minutes, or after S3 has failed for five. The cuts of its absence are also lost if
+//! the node that took them restarts, or once a new shard gets slots.
 
 mod archiver;
 mod cluster_reader;

@@ -3,6 +3,9 @@
 //! The second pass has a fixed order, so two positions describe any number of queues. They are one field in the journal
 //! of each database, where a flush removes them with the keys. The field is written before and after each step of the
 //! pass, and removed at the end. A request cannot change it together with its keys, so a kill leaves one step in doubt.
+//!
+//! The field needs `EVAL`, `HSET`, `HMGET`, `HDEL` and `PERSIST` on the journal, and room. Otherwise the command warns,
+//! and records nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

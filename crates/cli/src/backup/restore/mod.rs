@@ -4,6 +4,10 @@
 //! The `importer` writes each key only if it is absent. It passes the others to `present_keys`, which compares them, and
 //! with `--merge` hands them to the `merger`. The `journal` keeps a repeated merge from adding elements twice, and a
 //! `checkpoint` does that for an interrupted restore, and `request_ids` for a request whose reply was lost.
+//!
+//! Lists, sets, sorted sets and streams are written last, so a running worker finds the job of each id that it pops.
+//! Keys keep their deadlines, whatever `cache.default_ttl` and `limits.*` say. Nodes of 0.1.5 do not order the versions
+//! of two restores of one backup.
 
 mod checkpoint;
 mod importer;

@@ -1,4 +1,6 @@
 //! Request ids for the batches of queues, so that a batch that is sent again refills no queue that workers have emptied (INV-6).
+//!
+//! If the shard has forgotten the reply, an absent queue counts as different. Nodes of 0.1.5 ignore the id.
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::text::units::time::millis;

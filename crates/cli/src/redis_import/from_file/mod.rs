@@ -9,6 +9,11 @@
 //! ```
 //!
 //! The files are checked and replayed before the first write to the cluster, which gets each key once, with its last value.
+//!
+//! Keys that have expired by the cluster's clock are left out, and a `FLUSHALL` in a file deletes no key of the
+//! cluster. Encodings from before Redis 4, keys with a module's metadata, and Valkey's slot migrations are refused. As
+//! in Redis 7, the commands of a file of Redis 6 leave no pending entry whose stream entry was deleted. The last digits
+//! of stored distances, and of sums over three or more sorted sets, may differ from the server's.
 
 mod checked_files;
 mod command_reader;

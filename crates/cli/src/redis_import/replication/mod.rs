@@ -9,6 +9,18 @@
 //! receiver, master_link, spool     from the socket to temporary files, on a thread of their own
 //! online_replica, master_watch     what is acknowledged; when the import disconnects for its master's sake
 //! ```
+//!
+//! A write is not replayed, and its keys are read again, if:
+//!
+//! - it used a key that is not followed, or a key or field that has expired in the cluster;
+//! - it created a Bloom filter, or loaded a chunk of one;
+//! - raftcache lacks or refuses it, or it has more than 7,000 arguments or 16 MiB;
+//! - Redis leaves its result open, as for `SORT` with a destination. `source_command` lists these.
+//!
+//! An unknown command without declared keys ends the import. A flush or `SWAPDB` splits its transaction. A cut link
+//! continues from its offset if the master's backlog still covers it. Otherwise the import takes a new snapshot, and
+//! deletes that master's keys before it loads it. Without Sentinels, it follows the failover of a single server once
+//! the old master is a replica, or once the address leads to the new one.
 
 pub(super) mod command_stream;
 pub(super) mod followed_keys;

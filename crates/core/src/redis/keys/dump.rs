@@ -1,4 +1,11 @@
 //! `DUMP` and `RESTORE` (ADR 0045).
+//!
+//! With `limits.value_max` at 128 MiB, a payload may expand to 512 MiB and 32 million elements. A higher limit raises
+//! both in proportion. A restored string is not compressed. After `DUMP`, a consumer's `inactive` time equals its
+//! `idle` time.
+//!
+//! A shard serves other requests while it restores a large collection. They wait if the `RESTORE` is in a script, or in
+//! a transaction or pipeline over several shards. They can also wait if a field of the value expires meanwhile.
 
 use bytes::Bytes;
 
