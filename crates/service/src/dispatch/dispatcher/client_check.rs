@@ -2,6 +2,18 @@
 //!
 //! After an interruption of this node or an outage of the shard, the write pauses before its next attempt. Meanwhile its front
 //! end reads the socket. gRPC and HTTP then drop the request of a caller that has left, and Redis marks the connection.
+//!
+//! A write of a closed connection or a cancelled call gets no further attempt in these cases:
+//!
+//! - The node has stalled for 250 ms, up to half a second before it read the write.
+//! - The node has heard no peer for 750 ms in the last 10 s, and the connection is older.
+//! - The write has waited 250 ms, and its shard had no reachable leader.
+//! - The write has waited for a limit for `clients.deadline_default`.
+//! - `CLIENT KILL` has closed the connection.
+//!
+//! A node that is cut off closes its Redis connections. If it has several peers and hears none, commands wait up to 3 s
+//! for that close before they get `CLUSTERDOWN`. They also wait for 2 s after the first client has connected, and after
+//! the first peer has, because the link may be back.
 
 use std::time::Duration;
 
