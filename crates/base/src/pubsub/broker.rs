@@ -1,4 +1,12 @@
 //! A node's part in pub/sub: it sends each of its messages to every node, and delivers those of all nodes.
+//!
+//! - A gap closes no connection that has subscribed only to notifications, invalidations or the events of Sentinel,
+//!   because its own node makes those.
+//! - A subscriber that connects while another node is cut off learns of a gap only when a later message follows it, or
+//!   that node returns or is removed.
+//! - A retried `Call` is recognised by its request id among the last 65,536 such messages.
+//! - `PUBLISH` in a script counts the receivers before the commit, for at most 50 ms. For a node that answers later, it
+//!   uses the previous count, or 0.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

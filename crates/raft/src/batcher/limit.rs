@@ -3,6 +3,10 @@
 //! Only the batcher knows the entries in flight, so it proposes changes of the memory limit: to the quota, and upwards
 //! before the shard owns incoming slots. It holds back writes that would evict while more quota is expected. The limit
 //! falls below the shard's size only to keep the kept keys within the quota.
+//!
+//! A request needs room only for its net growth, so the target of a `RENAME` exceeds its quota for a moment.
+//! If other writes fill the freed room first, the cache exceeds `maxmemory` by the moved value. So do full nodes that
+//! did not hold the value. A policy that evicts removes the excess. Otherwise further moves into full shards can fail.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

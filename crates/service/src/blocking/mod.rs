@@ -46,6 +46,17 @@
 //!   again (`core/shard/machine/commands/put_back.rs`), unless the key was deleted since
 //!   (`core/shard/replies/popped_keys.rs`). A pop under a caller's request id is never put back, because a retry can
 //!   fetch its reply (INV-6).
+//!
+//! # What a client can observe
+//!
+//! - Clients that wake together pop in any order. `$` in `XREAD` is fixed when the wait begins.
+//! - A key of another type counts as empty. A consumer gets `WRONGTYPE`, or `NOGROUP` if its group is gone.
+//! - A consumer checks for unread entries, so an `XGROUP SETID` that moves the group back wakes it, unlike in Redis.
+//!   It gets fewer entries than `COUNT` if more would exceed a limit. Under a caller's request id, that is an error.
+//! - At a node with 32 or more blocked clients, a timeout of 1 s or more ends up to 100 ms late, as in Redis. A command
+//!   that repeats one that has just timed out there may see the types of its keys up to 1 s late.
+//! - Revoked rights give `NOPERM` within about a second, before any pop.
+//! - Admission, rate limits, latency metrics and the slow log count only the pop or the final read.
 
 mod step_results;
 mod wait_list;

@@ -5,6 +5,14 @@
 //!
 //! Under `pop-delivery at-least-once` the node also confirms each delivered pop, and the shard takes back the others if
 //! the node dies (docs/adr/0068-unconfirmed-pops.md). From level 6 on, such a pop is also in the node's ledger.
+//!
+//! Elements are lost in these cases:
+//!
+//! - Under `at-most-once`, the node cannot reach the shard for 4 minutes, or has 16,384 pops to put back. Or the shard
+//!   has dropped the reply: after 10 s it keeps only 2 MiB of them.
+//! - The node dies, and one request has popped from thousands of keys of a shard, or from over 256 KiB of names.
+//! - The node dies, and a pipeline has exceeded a budget for replies while it ran shard by shard, or while a later pop
+//!   was undecided. Its finished pops are confirmed before their write, as they may take the room that it waits for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

@@ -1,4 +1,8 @@
 //! Watches the socket while a request with pops runs (docs/adr/0029-blocking.md).
+//!
+//! Telling a half-close, as of `nc -N`, from a close takes 100 ms, which delays the replies of non-blocking pops.
+//! Attempts go on after a close within `HALF_CLOSE_GRACE`, or if the pop is pipelined with other writes to its shard.
+//! The elements are then put back. A close behind more than 64 KiB of later commands is not seen.
 
 use std::pin::{Pin, pin};
 use std::time::Duration;

@@ -3,6 +3,12 @@
 //! A connection's [`Tracking`] enters each key into the node's [`TrackingTable`] before the key is read. The change feed
 //! ([`super::change_relay`]) looks changed keys up there, and queues [`super::invalidations`].
 //! The feed lags, so it also reports changes that a read has already seen. `read_state` recognises those.
+//!
+//! A needless invalidation can still follow:
+//!
+//! - an own write that changed nothing, or a script whose first reply was lost in a failover;
+//! - a read just after a flush, or one by a script or a command such as `SINTER` just after a change;
+//! - a read of a collection or an absent key just after a change, in a logged transaction, beside writes, or in a move.
 
 mod read_state;
 mod recent_changes;

@@ -3,6 +3,9 @@
 //! A request id has one reply, and a waiter may need several attempts. So the first attempt takes the caller's id, and each
 //! further one an id derived from it. A retry of the call walks the same ids. It passes the remembered failures, and stops at a
 //! remembered success, so it never takes the lock twice (INV-6).
+//!
+//! If a waiter leaves while it takes the lock, its node releases that, unless the owner has locked or renewed it by
+//! another call. With a request id the lock stays, because a retry may have the token.
 
 use std::time::Duration;
 

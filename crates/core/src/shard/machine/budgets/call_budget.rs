@@ -2,6 +2,16 @@
 //!
 //! A call counts them as it runs, and is refused before it writes. The counts follow from the log alone, so every replica
 //! refuses the same calls.
+//!
+//! Work is counted in bytes:
+//!
+//! - An element counts its length, plus 16 if it is read in order, or 128 if it is looked up, inserted or removed.
+//! - A string counts the bytes that are written, added or scanned. The first edit of up to 1 MiB also copies the value.
+//! - A trim counts at most a quarter of the limit. In a script, only the writes count.
+//! - `DEL`, expiry and eviction count nothing, because another thread frees a large collection.
+//!
+//! Once commands that arrived together have done 16 MiB of work, the rest on collections are postponed. They
+//! get `TRYAGAIN` if their deadline passes first.
 
 use std::cell::Cell;
 use std::sync::atomic::AtomicU64;

@@ -5,6 +5,9 @@
 //! counts while the call runs.
 //!
 //! Entries below level 4 replay without the limit.
+//!
+//! A transaction or script is also charged a copy of each edited value of up to 1 MiB. Of a string that was edited
+//! before, only some chunks count, unless a node has a disk tier.
 
 use std::collections::{BTreeMap, BTreeSet};
 
