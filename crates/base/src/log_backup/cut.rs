@@ -1,4 +1,7 @@
 //! Positions in the logs of all shards. Backups store them as JSON: rename no field, and give a new field a default.
+//!
+//! The time of a cut is that of one node's clock, or of the majority while that clock is wrong. The times of one base
+//! only grow, so a clock that goes back by over 5 s forces a new base.
 
 use std::fmt;
 use std::time::Duration;

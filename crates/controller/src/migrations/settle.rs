@@ -1,4 +1,8 @@
 //! The last checks before the slots of a migration are fenced.
+//!
+//! Large patches of collections, or unsent pieces of a reply, cost another round before the fence, and abort the
+//! migration at the fence. In later rounds all scripts wait too, because they can write undeclared keys. Every pause
+//! ends at the fence, because a paused cross-shard batch may hold the target.
 
 use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::migration::catch_up::FINAL_DELTA_BYTES_MAX;

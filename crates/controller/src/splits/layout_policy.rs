@@ -2,6 +2,10 @@
 //!
 //! The thresholds are far apart. Slots gather if spanning requests cause a fifth of the writes, below half of the size of a
 //! split. They spread by the rules of `policy`: at that size or a busy core, and below a hundredth of spanning operations.
+//!
+//! Slots gather by the requests that really went to the coordinator. Each counts as if it ran alone, because batching
+//! makes it cheaper and not faster. Once the slots are gathered, no request goes there. So they stay by the operations
+//! over several *slots*. Only the first gathering skips the wait, so that rule cannot cause a cycle.
 
 use std::time::Duration;
 

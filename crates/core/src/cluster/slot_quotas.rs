@@ -3,6 +3,9 @@
 //!
 //! The entry that commits a migration also moves quota from its source to its target. So the quotas keep their sum, and a
 //! full cache needs no free memory. Invariant: meanwhile, a quota is 0 exactly if its shard owns no slot.
+//!
+//! The source reports the bytes, because one hash tag can hold most of a shard. Each shard may fill one step, however
+//! few slots it has. So writers can take a full cache above its size by up to a step for each shard.
 
 use std::collections::BTreeSet;
 

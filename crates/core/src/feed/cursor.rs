@@ -4,6 +4,9 @@
 //! binary   cluster id u128 | number of tracks | (track | slots)*, ascending
 //! text     base64url of: format u8 | binary | CRC-32C u32
 //! ```
+//!
+//! A cursor takes a version epoch only while the shard serves the slot. A later epoch could hide a loss at the slot's
+//! next shard.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,7 @@
 //! Writes a value in the oldest layout that holds it, without compression.
+//!
+//! A consumer's last active time is left out. With it, Redis 7.0 would refuse nearly every consumer group. `DUMP`
+//! writes the deadlines of fields as Redis does, because the node reports a version of Redis.
 
 use super::error::Error;
 use super::footer::seal;

@@ -1,5 +1,15 @@
 //! The rules of the commit over shards (INV-9): how a participant votes, and what the votes decide. They know no keys, so
 //! that the model in `tests/simulation/commit_model/` can run them.
+//!
+//! A shard keeps only its last commit with each other shard, which proves that both have finished the earlier batches.
+//! Overdue batches would break that proof. So they need these rules, each with a mutant in the model:
+//!
+//! - The prepared batches of a shard lock different slots, or a batch would commit on a state that it did not read.
+//! - A `Prepare` names the overdue batches of all its shards. A shard that has any other votes no.
+//! - A commit spares the commits that its `Prepare` names, and those that followed its `Prepare`. Otherwise a shard
+//!   would forget a commit that another still asks for, and that one would abort.
+//! - A retry waits while a batch with the shards of its first run is overdue. Otherwise a request could be acknowledged
+//!   before all its shards have applied it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

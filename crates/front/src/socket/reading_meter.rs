@@ -3,6 +3,8 @@
 //! A pause says little. The client's kernel opens its window in steps, which grow with its buffer, so a steady reader can
 //! show no progress for many seconds. But the socket has always taken at least what the client has read. So the meter
 //! compares the client with a reader of the least rate, and no client that keeps that rate ever falls behind.
+//!
+//! A client that hangs just after it has read much has therefore bought the whole of `clients.stall_timeout`.
 
 use raftcache_base::reply_budget::ReadingPace;
 

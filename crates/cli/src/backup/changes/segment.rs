@@ -5,6 +5,10 @@
 //! record  = 0 | shard varint | generation varint | length varint | `LogChunk`
 //!        or 1 | time varint | length varint | payload of `FUNCTION DUMP`
 //! ```
+//!
+//! A segment's name has its number and the times of its first and last cut, so a listing opens only those with a flush.
+//! A segment says where each log has got to, so a restart continues after the last one. Segment 0 is empty, and shows
+//! that the changes of a base are not lost as a whole.
 
 use std::fmt;
 use std::io;

@@ -6,6 +6,9 @@
 //!
 //! The field needs `EVAL`, `HSET`, `HMGET`, `HDEL` and `PERSIST` on the journal, and room. Otherwise the command warns,
 //! and records nothing.
+//!
+//! A field for each queue would grow with the data. A script that writes keys and field would leave no step in doubt.
+//! But it commits over shards, obeys the limits of clients, and cannot write a large collection at one point.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,8 @@
 //! Nothing here is replicated: a new leader begins a migration of its own. Every part carries the full contents of
 //! some positions. So it does not matter how often a key changes before it is sent, and the backlog never exceeds
 //! the number of keys. Large collections are tracked by key instead (`outgoing_trees`).
+//!
+//! The fence saves the unsent entries, because frozen slots would keep a full shard from evicting.
 
 use std::collections::BTreeMap;
 use std::mem::take;

@@ -3,6 +3,9 @@
 //! The keyspace cannot tell: a pop removes the key that it empties, and a later `DEL` finds nothing.
 //!
 //! A waiter's new lock counts as popped under its token, until it is extended or removed.
+//!
+//! The owner of an abandoned lock may have called again and got the same token. Releasing that lock would let it share
+//! the lock with the next holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 

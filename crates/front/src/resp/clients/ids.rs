@@ -6,6 +6,9 @@
 //!
 //! The serial numbers of a process start at random. So an id from before a restart names no later client, and nodes with
 //! the same bits share no id.
+//!
+//! An id stays below 2^53, which JavaScript and Lua hold exactly. A random start needs neither a disk nor a clock. An
+//! old id names one of 10,000 later clients with a chance of 1 in 400 million.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

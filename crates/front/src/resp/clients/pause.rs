@@ -1,6 +1,9 @@
 //! `CLIENT PAUSE`: blocks all commands, or all writes, of this node's Redis clients.
 //!
 //! A node obeys its own pause and the cluster's. Nodes exchange the cluster's pause, and keep the highest version.
+//!
+//! Paused nodes repeat their version. So a node that was away learns of a pause or of its end, and a late frame brings
+//! no pause back.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;

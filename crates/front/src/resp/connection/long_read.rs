@@ -2,6 +2,9 @@
 //!
 //! A reset proves that. The end of the input does not, but most clients that still want their reply end their input at once.
 //! After a later end, one read of the node runs on as in Redis (INV-10), and the others stop (INV-8).
+//!
+//! A write would tell a close from a half-close, but RESP has no byte that may precede every reply. TCP's urgent data
+//! would provoke a reset, but stalls proxies that use `splice`.
 
 use std::io;
 use std::pin::Pin;

@@ -3,6 +3,9 @@
 //! The port is often open to clients without a password. So it has its own loop, which reaches neither the pipeline nor
 //! the application's channels. `commands.rs` runs a command, `subcommands.rs` answers `SENTINEL`, `info.rs` answers
 //! `INFO`, and `channels.rs` matches the events of [`super::sentinel`] to subscriptions.
+//!
+//! A Sentinel without a quorum closes its connections. Predis and Lettuce fail at a null reply, and redis-rb 4 at an
+//! error.
 
 mod channels;
 mod commands;

@@ -6,6 +6,9 @@
 //! Workers repeat their command after each timeout. On a node with many of them, a waiter that times out leaves its places
 //! *vacant*, and the next command with the same keys inherits them without a check. The next renewal gives the places their
 //! new age. Until then they rank too early, so a notice for them causes that renewal at once, and wakes nobody.
+//!
+//! `XREAD` with `$` and `XREADGROUP` inherit nothing. The first must fix its id when it begins, and the second may have
+//! to create its consumer.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

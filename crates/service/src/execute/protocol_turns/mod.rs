@@ -7,6 +7,9 @@
 //! Requests only count themselves (`side`). One task sums up each turn in a report, and decides about the side that owned it.
 //! A side that overloads the cluster pauses in the other's turn. In its own, a *window* keeps its requests in flight so few
 //! that they end soon after the turn.
+//!
+//! A load whose requests take less than half of `raft.queue_delay_target` never pauses, although it slows a single
+//! client of the other side. If both sides overload nodes, both pause, even if they share few of them.
 
 mod side;
 

@@ -6,6 +6,8 @@
 //! measures them.
 //!
 //! The constants are rules of level 4.
+//!
+//! Asking for the worst case instead would make small edits of a large value wait for quota.
 
 use bytes::Bytes;
 

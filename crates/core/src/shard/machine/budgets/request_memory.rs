@@ -8,6 +8,9 @@
 //!
 //! A transaction or script is also charged a copy of each edited value of up to 1 MiB. Of a string that was edited
 //! before, only some chunks count, unless a node has a disk tier.
+//!
+//! The operands of one step, and the replies of one `MGET` in a script, are limited on each shard before their sum is
+//! checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,9 @@
 //! Moves the keys of a swap, a bounded number in each log entry (docs/adr/0044-swapdb.md).
 //!
 //! Each move is an ordinary write with a new version. So snapshots, migrations, the feed and watchers need no rule for it.
+//!
+//! The first `Finish` records the decision. The shard then keeps its locks, and its leader logs a further `Finish` for
+//! each step. The progress is in snapshots and digests, so a new leader or `shard recover` needs no other shard.
 
 use bytes::Bytes;
 

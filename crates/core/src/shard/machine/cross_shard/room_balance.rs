@@ -1,6 +1,10 @@
 //! Charges a request its net growth over all shards (docs/adr/0016-quotas.md).
 //!
 //! A shard that would evict or refuse gets a credit for the room that the request frees in other shards.
+//!
+//! If the policy protects keys, a move beyond that tolerance first pays for the excess of the coordinator's node.
+//! Otherwise each shard could take one value too many. That sum leaves out shards with an unfinished batch, so only the
+//! bound for each shard is strict.
 
 use crate::shard::machine::capacity::evict::Footprint;
 
