@@ -28,12 +28,8 @@ const DOCUMENTS: [&str; 5] = [
 ];
 
 /// Prefixes of the pages whose commands run against `raftcache dev`.
-const GUIDES: [&str; 4] = [
-    "docs/guide/",
-    "docs/operate/diagnose.md",
-    "docs/operate/hot-keys.md",
-    "docs/operate/tracing.md",
-];
+const GUIDES: [&str; 3] =
+    ["docs/guide/", "docs/operate/monitoring.md", "docs/operate/shed-load.md"];
 /// This guide kills a node, so it needs the separate processes that [`DOCUMENTS`] get.
 const GETTING_STARTED: &str = "docs/guide/getting-started.md";
 

@@ -3,6 +3,9 @@
 //! The lost controller may have started or decided migrations that no surviving table shows. A slot goes to the shard that has its
 //! keys by the latest migration. If that shard does not simply serve it, or another does too, nobody can tell who had the last write.
 //! Such a shard restarts closed, and `shard recover` brings its keys back from its replicas.
+//!
+//! Such a dispute is refused while silent nodes keep any shard from a majority of answers, because that shard may have
+//! newer keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 

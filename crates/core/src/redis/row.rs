@@ -267,6 +267,7 @@ impl Row {
         Row { run: Run::Call(CallRow { time_use, ..self.call() }), ..self }
     }
 
+    /// What happens to a pop or move whose client leaves.
     pub(super) const fn if_abandoned(self, if_abandoned: IfAbandoned) -> Self {
         Row { run: Run::Call(CallRow { if_abandoned, ..self.call() }), ..self }
     }
@@ -290,6 +291,7 @@ impl Row {
         *self.as_call().expect("only a call row declares this")
     }
 
+    /// The replies that prove a change, for `CLIENT TRACKING NOLOOP`.
     pub(super) const fn proof(self, change_proof: ChangeProof) -> Self {
         Row { change_proof, ..self }
     }
@@ -302,6 +304,7 @@ impl Row {
         Row { group, summary, ..self }
     }
 
+    /// A difference from Redis. Also the level of a typed or server row, if it is above the minimum level.
     pub(super) const fn note(self, note: &'static str) -> Self {
         Row { note, ..self }
     }

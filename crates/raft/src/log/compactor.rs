@@ -5,6 +5,16 @@
 //!
 //! A log in memory alone needs no snapshot file. So it is also trimmed to a small reserve once every member has applied it.
 //! Before it would spill, it is trimmed past the members that are down.
+//!
+//! That reserve is the last second and 1/64 of `raft.snapshot_log_size`, so that no member needs a snapshot after a
+//! failover. A member counts as down after 5 s of silence.
+//!
+//! The budget and its bounds have these exceptions:
+//! - If the data shrinks, the bounds of leader and follower fall only once the log is compacted.
+//! - A follower exceeds its bound while none of its log is committed.
+//! - With a tier, the replicas' budgets share an eighth of `tier.size_max`. That takes a budget below
+//!   `raft.snapshot_log_size` only if this setting also exceeds the replica's share of memory.
+//! - Small durable entries lower the budget, because the engine indexes them in memory.
 
 use std::convert::Infallible;
 use std::pin::pin;

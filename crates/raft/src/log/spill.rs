@@ -3,6 +3,9 @@
 //!
 //! Such a node's data fits in memory, and compaction bounds a log by its data. So if the scratch log fails or hangs, the
 //! entries stay in memory and writes continue.
+//!
+//! Replicas share the memory for logs equally, except that gathered slots take their shares along. A leader stops at
+//! two shares of unspilled or unflushed entries, and a follower at three.
 
 use std::io;
 use std::sync::Arc;

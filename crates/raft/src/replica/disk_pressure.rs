@@ -4,6 +4,9 @@
 //! A reluctant replica flags its append responses, refuses leadership transfers, and campaigns only if no other does or
 //! can win. As leader it transfers the leadership to a willing voter. Without one it stays leader, so that reads go on;
 //! under disk pressure it then refuses writes that add data.
+//!
+//! A leader hands over 1.5 s after the check that found its disk nearly full. Nodes that share a disk must first learn
+//! of each other, because a refused transfer costs an election.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

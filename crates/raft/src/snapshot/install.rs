@@ -1,5 +1,9 @@
 //! Installs a snapshot: the checks before it replaces a state machine (log id and log time only grow), and the restore
 //! of a machine from a file.
+//!
+//! A follower syncs the snapshot, durably truncates contradicting entries, publishes the snapshot, and purges the
+//! covered entries. After a crash in between, the next start drops a log that ends before the snapshot or contradicts
+//! it.
 
 use std::io;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! A walk locks the machine for one short step at a time, and reads no value. Its memory does not grow with the keys.
 //! Writes go on meanwhile, so a key that is rewritten during the walk may be missed or counted twice.
+//!
+//! With more than 1,024 prefixes in a shard, the sum of a prefix can be too low by 0.6 % of that shard's data.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

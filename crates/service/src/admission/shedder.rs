@@ -1,6 +1,9 @@
 //! Refuses clients' requests above a rate, or while the process uses too much CPU (docs/adr/0027).
 //!
 //! Only the front ends' data path calls it. So Raft, forwarded operations, probes and orders are never shed.
+//!
+//! Commands without data, `SCRIPT KILL` and admins other than `default` are exempt too. Lock renewals, unlocks, and
+//! completed or released fills count only for their user and address.
 
 use std::net::IpAddr;
 use std::num::NonZeroUsize;

@@ -1,4 +1,7 @@
 //! How the controller handles replicas whose logs are gone.
+//!
+//! The nodes of a new shard can fail before it has slots, which leaves no leader to report them. So the controller does
+//! that after `cluster.replace_after`, and restarts the shard on other nodes. No migration starts meanwhile.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,9 @@
 //!
 //! A move is a replacement (`replacements`) whose old replica is alive. `cluster::placement` defines the desired state,
 //! so interrupting a move does not change the final placement.
+//!
+//! A live replica moves only while all other members answer, because a dead voter counts against both joint majorities.
+//! The shard's leader asks the controller whether a move is still planned, because its routing table may be old.
 
 use std::collections::{BTreeMap, BTreeSet};
 
