@@ -7,7 +7,11 @@
 #     docker compose build && deploy/secrets.sh raftcache:local run/tls
 #     docker compose -f docker-compose.yml -f docker-compose.tls.yml up --detach
 #
-# docs/operate/deploy.md describes the files.
+# Pass TLS=1 to every `make up`. It creates a missing CA, certificate or password in run/tls, or in TLS_DIR. Without
+# make, RAFTCACHE_SECRETS_DIR names the directory. Keep it at mode 0700: the copies in mounted/ are world-readable.
+#
+# The certificate covers loopback, node1 to node4 and RAFTCACHE_HOST. To renew it or change its host, delete node.crt and
+# node.key, and repeat the command. No node restarts.
 
 x-secured: &secured
   environment:

@@ -6,7 +6,16 @@
 # Clients on this machine reach the nodes as those of `raftcache dev`: gRPC on 8080, 8082, 8084,
 # HTTP on 8081, 8083, 8085, Redis on 7001, 7002, 7003, Redis Cluster on 7101, 7102, 7103,
 # Sentinel on 27001, 27002, 27003, which send their clients to 27101, 27102, 27103.
-# docs/operate/deploy.md describes the variables.
+#
+# Set the variables in the environment or in .env:
+#
+# - RAFTCACHE_BIND is the published address, and RAFTCACHE_HOST the advertised host. Remote clients need both.
+# - A new cluster's size follows RAFTCACHE_MEMORY, unless you set RAFTCACHE_MAXMEMORY.
+# - For a disk tier, set RAFTCACHE_TIER__DIR to /var/lib/raftcache/tier.
+# - For a second cluster, set COMPOSE_PROJECT_NAME and other ports. `make up` defaults each Redis Cluster port to the
+#   Redis port plus 100, and the two for Sentinel clients to that port plus 20000 and 20100 (50 and 150 above 32767).
+#
+# Docker restarts a crashed node, but not an unhealthy one. After `docker kill`, run `make up`.
 #
 # This file alone sets neither TLS nor a password, so the nodes start only while RAFTCACHE_BIND is a loopback address.
 # docker-compose.tls.yml adds both: make up TLS=1

@@ -1,5 +1,9 @@
 //! Carries the directives of a `redis.conf` and a `sentinel.conf` into a plan, and reports those that it leaves.
 //! Flags win over the files.
+//!
+//! A TLS file is never carried over. A node's certificate needs a special name. A CA can admit nodes, and each of its
+//! certificates logs in as a user. A user with `db=` is turned off, because it would reach all databases. Sentinels
+//! keep their password or the lack of one, but get a new one if only loopback or users could reach them.
 
 mod numbers;
 mod sentinel;

@@ -1,4 +1,8 @@
 //! The `auth.*` settings of a node that its cluster has not imported, and how they combine with the cluster's users.
+//!
+//! A node that joins imports nothing. Its own users hold on it only while the cluster has none, and its password only
+//! until the cluster sets `default`. A change of users at that node stores those users for all nodes, but the
+//! password only if it changes `default`.
 
 use raftcache_core::cluster::stored_users::StoredUsers;
 

@@ -6,6 +6,9 @@
 //! Slots gather by the requests that really went to the coordinator. Each counts as if it ran alone, because batching
 //! makes it cheaper and not faster. Once the slots are gathered, no request goes there. So they stay by the operations
 //! over several *slots*. Only the first gathering skips the wait, so that rule cannot cause a cycle.
+//!
+//! A spanning request counts as two writes for each shard, and at least one for each command. A read outside the log
+//! counts as nothing. So one transaction over two shards outweighs 16 `SET`s, and any number of `GET`s.
 
 use std::time::Duration;
 

@@ -1,6 +1,10 @@
 //! The ways in which a value may be written: `"12"` for 12, `yes` for true, `WAL` for `wal`.
 //!
 //! A value is tried literally before any other spelling, so free text is never changed.
+//!
+//! A form that people read in two ways is refused: `512m`, `1,5GB`, the duration `1M`, `10,000`, and a size below a
+//! million without a unit if the key also allows that many MiB. In a variable or flag, quotes and spaces are part of
+//! a secret, and a final line end is not.
 
 use raftcache_admin_model::user_input::unquoted;
 use raftcache_core::text::units::{size, time};

@@ -1,6 +1,10 @@
 //! Classifies each `RAFTCACHE_*` variable: a setting, a variable that is read elsewhere, or a mistake to report.
 //!
 //! No message contains the value of an unknown variable: it may be a password.
+//!
+//! An unknown name with `__`, a near miss of a setting, and a value that is not UTF-8 stop the start. Other unknown
+//! names give a warning. The variables of the command line, of Kubernetes services and of Compose are ignored, with a
+//! warning if one seems meant for a setting that is missing.
 
 use super::env_text::{PREFIX, SEPARATOR, variable};
 use super::keys::Values;

@@ -2,6 +2,8 @@
 //!
 //! Rights do not depend on this: a connection checks its credentials itself before each command. But an idle one would
 //! fail only when the application next needs it.
+//!
+//! A blocked command of such a connection pops nothing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
