@@ -75,7 +75,7 @@ async fn sections_and_fields_are_those_of_redis() {
         assert!(value(&own, name).is_some(), "{name} is not in {own}");
         assert_eq!(value(&own, name), value(&other, name), "{name}");
     }
-    let manual = raftcache_tidy::pages::read("docs/reference/redis-tools.md");
+    let manual = raftcache_tidy::pages::read("docs/reference/redis.md");
     let absent = manual.split_once("| absent fields |").unwrap().1.split("\n\n").next().unwrap();
     let default = theirs.ask(&words("INFO")).await.text();
     for (name, _) in default.lines().filter_map(|line| line.split_once(':')) {
