@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # Upgrades a cluster of the release before that still runs at level 4: docs/internals/testing.md.
 # That release forms no cluster at level 4, so its nodes start on the stored directories of that level.
+#
+# The first new node must raise the cluster to level 5. That node then goes back to the old build, all nodes go
+# forward, and `finish` raises them to level 6. The stored strings must be there after each restart.
 set -euo pipefail
 
 if (( $# != 3 )); then

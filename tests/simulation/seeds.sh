@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Many seeds of the simulation, in ranges that a ledger remembers: `make test-seeds`, docs/internals/testing.md.
 # Each range has a process of its own, so that memory stays bounded and an abort costs one range.
+#
+# A profile-guided build speeds up very long runs. Build the test with `--profile simulation` and
+# `-Cprofile-generate`, and run it with `SEEDS=60` and `--exact range --ignored`. Merge with an `llvm-profdata` of
+# rustc's version, rebuild with `-Cprofile-use`, and pass the binary as SIMULATION, with its COMMIT.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

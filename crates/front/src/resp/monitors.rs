@@ -3,6 +3,9 @@
 //! Lines travel like pub/sub messages, and share their memory limit. So a command never waits for a monitor, and a
 //! monitor that falls behind is closed (INV-8). The line format is Redis's:
 //! <https://redis.io/docs/latest/commands/monitor/>.
+//!
+//! An `EXEC` that `WATCH` aborts is shown too, because the line is sent before the shard decides. The data commands of
+//! a script are not, because another node may run the script, and may discard and repeat that run.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -5,6 +5,9 @@
 //!
 //! A write would tell a close from a half-close, but RESP has no byte that may precede every reply. TCP's urgent data
 //! would provoke a reset, but stalls proxies that use `splice`.
+//!
+//! A read still runs to its end if further commands wait behind it and the connection was not reset. So does a script
+//! that has begun on several shards or was forwarded, and a read of one collection whose reply the leader has begun.
 
 use std::io;
 use std::pin::Pin;

@@ -1,5 +1,8 @@
 //! Reads that carry their confirmation, or need none. Each scenario writes "new" over "old", and returns whether a later
 //! read shows "old".
+//!
+//! `CarriedOwnTerm` also disables the same check of log time, which alone would prevent the stale read. Its test and
+//! that of `CarriedOwnVote` remove the commit index from appends.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

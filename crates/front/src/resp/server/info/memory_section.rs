@@ -1,4 +1,8 @@
 //! `INFO memory`.
+//!
+//! `allocator_active` and `allocator_resident` are the process's anonymous memory, and at least `allocator_allocated`.
+//! The program's code makes `mem_fragmentation_ratio` high while the cache is small. `used_memory_lua` counts the
+//! interpreters that wait for a script, and `lazyfree_pending_objects` counts batches of removed values.
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
