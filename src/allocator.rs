@@ -1,4 +1,19 @@
 //! Sets up mimalloc so that resident memory follows what the process holds. Part of the program, not of the library.
+//!
+//! # Fragmentation
+//!
+//! Another allocator would not replace defragmentation. A C program with four threads filled 100 MiB four times, each
+//! time with another size, and freed 15 of 16 new blocks. This is its anonymous memory in MiB, on Debian 12 with
+//! mimalloc 3.3.2:
+//!
+//! | sizes | live | Debian's jemalloc | mimalloc | after copying each block once | with `page_max_reclaim` 2 too |
+//! | --- | --- | --- | --- | --- | --- |
+//! | 600 to 3,000 bytes | 22 | 181 | 358 | 141 | 31 |
+//! | 12 to 28 KB | 23 | 32 | 315 | 113 | 39 |
+//! | 100 to 300 KB | 20 | 24 | 282 | 39 | 39 |
+//!
+//! In a C loop, that option made allocating and freeing 10,000 small blocks at a time slower: 57 ns a block instead of
+//! 18 to 29. Replacing random blocks became faster: about 290 ns instead of 550.
 
 #![expect(unsafe_code, reason = "docs/adr/0017-allocator.md")]
 

@@ -1,5 +1,8 @@
 //! Carries the server commands of scripts from their threads to the node's Redis front end
 //! (docs/adr/0062-nested-server-commands.md).
+//!
+//! The client's node would cost a round trip while shards wait. After a retryable error, the script is rolled back and
+//! runs again.
 
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;

@@ -1,4 +1,19 @@
-//! The binary form of a value: a tag, then its contents. A format of level 4, with its table in ADR 0063.
+//! The binary form of a value: a tag, then its contents. A format of level 4.
+//!
+//! Lengths, ids, serial numbers and the keys in branches are varints. Other numbers are little-endian.
+//!
+//! | tag | value | followed by |
+//! | --- | --- | --- |
+//! | `00`-`7f` | string of that length | UTF-8 |
+//! | `80`-`df` | integer 0 to 95 | |
+//! | `e0`-`e7` | signed integer | 1 to 8 bytes |
+//! | `e8`, `e9` | unsigned integer, float | 8 bytes |
+//! | `ea` | float | its thousandths, in 3 bytes, signed |
+//! | `eb`, `ec`, `ed` | `null`, `false`, `true` | |
+//! | `f0` | string | length, UTF-8 |
+//! | `f1`, `f2` | array, object | count, bytes, then values, or names and values |
+//! | `f3`, `f4` | paged string, paged array | length or count, root page |
+//! | `f5` | paged object | count, root page, root page of the index |
 
 use crate::budget::{Error, ensure};
 use crate::number::Number;

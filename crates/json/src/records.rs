@@ -1,4 +1,25 @@
 //! The records of a document: one root, and pages under their ids.
+//!
+//! | record | key | value |
+//! | --- | --- | --- |
+//! | root | `00` | version `01`, the value, the next page id |
+//! | leaf | page id, big-endian, without leading zeros | `00`, entries |
+//! | branch | page id, likewise | height; for each child its id, its number of leaf entries, and its first key or 0 |
+//!
+//! | tree | entry of a leaf |
+//! | --- | --- |
+//! | string | a byte; a leaf holds whole characters |
+//! | array | a value |
+//! | object | serial number (the key), name, value; a name is a string value, and can be paged |
+//! | index | a key of 8 bytes: the high 24 bits of the name's XXH3-64, above 40 bits of serial number |
+//!
+//! An index of whole names would store each name twice. The hash has no seed, so records are valid in every cluster.
+//! Names that collide are compared one by one, which counts against the limit on work. An object that has used 2^40
+//! serial numbers is rewritten once.
+//!
+//! Contents above 1,536 packed bytes are paged, and move back when they shrink to one leaf below 1,024 bytes. Leaves
+//! are cut at 1,024 bytes and merged below 480; branches at 256 and 96. These cuts are rules of apply. Two documents
+//! with the same text can have different records, if their edits differed.
 
 use std::collections::BTreeMap;
 

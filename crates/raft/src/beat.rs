@@ -4,6 +4,9 @@
 //! flush, and one message to each peer. The next beat begins when they are answered.
 //!
 //! The beat decides only when an entry is proposed, and every wait for it is bounded (INV-10).
+//!
+//! So a group without a quorum delays each other group only once. Scripts and cross-shard batches wait for no beat,
+//! because they would miss its flush.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

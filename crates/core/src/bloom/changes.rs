@@ -1,6 +1,10 @@
 //! The writes of one command. They are collected and measured first, so a command that fails has changed nothing.
 //!
 //! No write clears a bit, so a filter never forgets an item.
+//!
+//! A command searches 16 blocks at a time, so that they reach the processor's cache together. That saves 10 % of an add
+//! in a filter for 10 million items, and costs 13 % in one for 100,000. These are medians of 100 alternating turns of
+//! the core alone, in a release build on a busy machine.
 
 use std::collections::BTreeMap;
 

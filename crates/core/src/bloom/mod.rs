@@ -10,6 +10,10 @@
 //! chain       the parameters of the links: sizing, validation and the header of `BF.SCANDUMP`
 //! hash        the bit positions of an item
 //! ```
+//!
+//! The one logarithm comes from the pinned crate `libm`, and a golden test fixes its results. It can differ from
+//! Redis's C library in the last bit, so a loaded link keeps its own sizes. The defaults are rules of apply, not
+//! settings.
 
 mod chain;
 mod changes;

@@ -2,6 +2,9 @@
 //!
 //! A new cluster takes the value that its forming node names, and else the default of its level. A running cluster takes
 //! the new defaults in the entry that raises its level.
+//!
+//! Such a setting is `auto` in a node's configuration, so that a node can report whether its operator has named a
+//! value. A default that is not logged follows the cluster's level, which keeps a rollback possible.
 
 use serde::{Deserialize, Serialize};
 

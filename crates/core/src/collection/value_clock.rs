@@ -1,6 +1,16 @@
 //! The clock of the times in a side tree. A rule of level 3.
 //!
 //! Each group has its own log time. A value stores *value times* instead, so a move to another group changes only its clock.
+//!
+//! | path | the clock |
+//! | --- | --- |
+//! | slot move | stops at the fence, and continues at the seal |
+//! | `RENAME` or `COPY` to another shard | is shifted as the key's deadline is |
+//! | backup, `shard recover` | advances by the wall time since the copy, or not at all if that is negative |
+//! | follower cluster | is shifted by the difference of the wall offsets; each effect carries the source's |
+//!
+//! On the first three paths the clock never goes back, so an expired field stays expired. While it stands, fields live
+//! longer and pending entries do not age. A follower copies such a value only while both clusters know the wall time.
 
 use xxhash_rust::xxh3::xxh3_64;
 

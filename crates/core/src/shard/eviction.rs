@@ -2,6 +2,10 @@
 //! apply, and every replica chooses the same victim (INV-3).
 //!
 //! All policies work on the same queues, so a change of policy rewrites no entry (docs/adr/0025).
+//!
+//! An entry has a rank, a count of uses and a tick, and each rank has a queue. A policy scores the oldest entry of each
+//! queue. The policies' constants are rules of apply. ARC and S3-FIFO divide a shard by entries, not bytes. Ghosts and
+//! ARC's target are replicated, but do not migrate. ARC's variant CAR would only save a lock that touches hold anyway.
 
 mod arc;
 mod cache_lru;

@@ -2,6 +2,10 @@
 //!
 //! A *round* is the round trip of an entry or barrier to a majority. Overlapping rounds shorten the wait of concurrent
 //! clients, but cost CPU time and flushes. So rounds overlap only while the network takes most of their time.
+//!
+//! On such a network, another round starts once the newest is a quarter of a round trip old. Nothing overlaps while the
+//! worker threads are busy for over half of the time. Clients that never pause share their rounds anyway, so only those
+//! that pause between requests gain.
 
 use std::time::Duration;
 

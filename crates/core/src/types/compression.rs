@@ -5,6 +5,9 @@
 //! ```
 //!
 //! It is always shorter than the plain value. Apply never compresses: the output depends on the library's version.
+//!
+//! The stored length is the logical size, but comparisons, work and reply budgets use the plain length. Decompression
+//! must exactly fill that length, at most 1 MiB. Restores and follower clusters verify that before they store a value.
 
 use std::borrow::Cow;
 use std::cell::RefCell;

@@ -3,6 +3,9 @@
 //! A library repeats a call after `UNAVAILABLE`, which is also what a broken connection gives. The first attempt may have
 //! been applied then. So a write without an idempotency key or a request id never runs as a retry (INV-6). Its other failures
 //! tell the library not to retry, so that the caller learns their true outcome.
+//!
+//! The service config has no health check. A node is not ready while one shard lacks a quorum, and the channel would
+//! then serve no key.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use raftcache_client::shared::retry_rules::ignores_request_id;

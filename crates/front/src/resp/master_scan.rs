@@ -4,6 +4,8 @@
 //! a slot to another master only if the slot is still there when the last pass ends. The cursor names its pass.
 //!
 //! No `MOVED` tells such a client that its list of masters is outdated. So these commands also cover former slots.
+//!
+//! A node that leads nothing is no master, so only outdated clients come. It scans all slots that it has ever led.
 
 mod former_slots;
 

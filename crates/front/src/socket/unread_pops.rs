@@ -4,6 +4,8 @@
 //! If the connection breaks now, the client retries, and the shard must still have the reply. So a pop is confirmed only by
 //! a sign from the client. In HTTP/1 that is its next request, or an orderly close. The requests of HTTP/2 may cross the
 //! reply, so the node sends a `PING` behind it. hyper has no call for that.
+//!
+//! The reader may be a proxy, so such a sign only makes the reply overdue.
 
 use std::io;
 use std::pin::Pin;

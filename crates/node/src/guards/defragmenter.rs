@@ -1,6 +1,10 @@
 //! Runs the passes that copy the data and the logs of all local replicas to new allocations (docs/adr/0069).
 //!
 //! The allocator puts the copies into the holes of a few pages, so the others become free.
+//!
+//! The log's entries lie between the values, and one of 20 KB keeps a page of 512 KiB. So they are copied even if they
+//! are shared. Other shared blocks stay: those of a snapshot, a reply, the change feed or a copied collection.
+//! Remembered replies, the inner nodes of the indexes and the keys of tiered values do not move either.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

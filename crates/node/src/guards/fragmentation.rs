@@ -2,6 +2,8 @@
 //!
 //! *Waste* is resident memory beyond the live blocks. No pass frees all of it, so only the waste above what the last pass
 //! has left counts as *movable*.
+//!
+//! Blocks that were never written count as live without being resident, and hide as much waste.
 
 use std::time::Duration;
 

@@ -7,6 +7,11 @@
 //! A request needs room only for its net growth, so the target of a `RENAME` exceeds its quota for a moment.
 //! If other writes fill the freed room first, the cache exceeds `maxmemory` by the moved value. So do full nodes that
 //! did not hold the value. A policy that evicts removes the excess. Otherwise further moves into full shards can fail.
+//!
+//! A shard with kept keys never raises its own limit, or they could grow without bound. A write that does not fit waits
+//! for its claim, for at most 3 s without progress. A donor's limit stays above its quota until it has evicted, and
+//! apply knows only the limit. So if no claim is served, the leader lowers the limit first, and apply refuses the
+//! write. No limit falls while slots are staged or locked. After 3 s the write may then take the room of cache entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

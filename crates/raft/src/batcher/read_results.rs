@@ -1,4 +1,11 @@
 //! Keeps the results of scripts that have only read out of the log (docs/adr/0075-read-only-transactions.md).
+//!
+//! The leader passes a read barrier after the run, in the same term, because a deposed leader may have shown an old
+//! state (INV-1). If a script has met an expired key, the leader first logs the overlay's time, because the next
+//! leader's clock may be behind (INV-4).
+//!
+//! A request that could write, but has not, needs no remembered reply if it is a node's first attempt. A retry is
+//! logged, because a late first attempt could still write (INV-6). So is a caller's request id.
 
 use std::sync::Arc;
 

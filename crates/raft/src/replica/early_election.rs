@@ -2,6 +2,21 @@
 //!
 //! A refusal only decides when to elect. Leases stay sound if the leader lives, because the candidate and each voter
 //! first stop promising, and then wait for the end of what they have promised.
+//!
+//! A reset or a late hello is no refusal, because healthy, busy nodes cause both. The poll replaces Pre-Vote, which
+//! openraft refuses so soon after an append. A voter that has just restarted cannot help, and a silent one delays the
+//! poll by one heartbeat. The candidate starts a transfer to itself, whose votes bypass openraft's own promise.
+//!
+//! These rules protect the lease instead. Each is named after its mutant.
+//!
+//! | rule | meaning |
+//! | --- | --- |
+//! | `LeaseByPromise` | An acknowledgement prolongs the lease only by the promise that it reports. |
+//! | `PromisesStop` | A replica that joins an early election promises the old leader nothing more. |
+//! | `CandidateKeepsPromise` | The candidate then waits for the end of its promise. |
+//! | `VoterKeepsPromise` | Each voter does the same. |
+//! | `EarlyVotesMarked` | The vote request has its own frame kind, so that no voter mistakes it for a real transfer. |
+//! | `RestartGuard` | A restarted replica has forgotten its promise, and does not vote for at least 1 s. |
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

@@ -1,5 +1,13 @@
 //! Keeps a node's values in memory within one budget: spills to the value log, promotes, and makes writers wait
 //! (docs/adr/0034-disk-tier.md). It takes no machine's lock.
+//!
+//! | memory over budget | slow disk | full or failing disk |
+//! | --- | --- | --- |
+//! | 1/16 | Leaders delay writes that add data. | Leaders refuse them, and hand over if another replica can lead. |
+//! | 1/4 | Followers and replay wait. | Apply continues, so that deletes free space. |
+//! | 1/2, at least 16 MiB | Leaders wait too. | All replicas wait, and starting ones fail. |
+//!
+//! Deletes cannot free the tier of a follower that already waits.
 
 mod spill_order;
 

@@ -3,6 +3,9 @@
 //! `SCRIPT FLUSH` sets `RoutingTable::script_flush_epoch`. A node empties its cache when its table shows a later flush.
 //! Each answer of the controller carries the routing epoch at which it was given, and an answer from before the last
 //! flush is not cached.
+//!
+//! A repeated `SCRIPT LOAD` logs nothing if a majority confirms that the script is among the newest. A node's cache
+//! alone could not answer, because it may have missed a `SCRIPT FLUSH`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,17 @@
 //! Sends the large value of a `RENAME` or `COPY` to its target shard, while no shard is held
 //! (docs/adr/0057-value-transfers.md). The request waits outside the queue, and then runs again.
+//!
+//! 1. **Lend.** Each replica of the source keeps a clone of the tree. That is not replicated state.
+//! 2. **Receive.** The target logs the clone's pages beside its keyspace. A replica whose node has the clone takes it,
+//!    and any other builds the tree. So the sender checks the clone against its hashes: only the replicas that build it
+//!    would notice a damaged page.
+//! 3. **Run again.** The `Prepare` has a patch from the clone to the key's present value, so the key needs no lock
+//!    meanwhile. A shard votes no if it lacks the value. Once it has prepared, nothing drops the value.
+//! 4. **Release.** Without a renewal, both shards drop the transfer after 30 s of log time.
+//!
+//! Only the id, digest, size, page count and deadline of an incoming value are replicated. It takes no quota, because
+//! the commit brings a renamed key's room from its source. A `COPY` must have its room at the first page. The patch is
+//! applied under the lock, so a source that changes fast delays the target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -2,6 +2,8 @@
 //!
 //! Frames may overtake each other here. Their operations are concurrent: a caller awaits one answer before it forwards
 //! what must follow.
+//!
+//! Neither the gain nor the size from which a frame gets its own task is measured: that needs more than two cores.
 
 use std::panic::resume_unwind;
 

@@ -1,4 +1,14 @@
 //! Changes the libraries of functions, and decides which code a shard may run (docs/adr/0019-scripts.md).
+//!
+//! 1. The controller logs a change, by compare-and-set on the epoch of all libraries.
+//! 2. Each shard logs `SetEviction`, which has the epoch of its leader's table, and reports that. From this entry on,
+//!    no leader or coordinator with an older table runs a function there. A new group needs no such fence, because no
+//!    older table names it.
+//! 3. With the last report the change is in force, and is acknowledged. New code waits for this, because another shard
+//!    could still run the old code after it.
+//!
+//! The node then waits up to 1 s for its peers to have the table, because a forced controller knows only what its
+//! survivors know.
 
 use std::sync::Arc;
 

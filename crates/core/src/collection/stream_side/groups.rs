@@ -14,6 +14,12 @@
 //!
 //! Counts are differences of ranks, so no record holds one. No table has the pending entries by time: the tree finds them
 //! by their weights (`tree/weights.rs`). Malformed bytes read as zeros.
+//!
+//! A pending entry counts about 70 bytes. `XGROUP DELCONSUMER` removes adjacent pending entries as one range, and
+//! others one by one while the shard waits. `ACKED` and `DELREF` look at every group of the stream.
+//!
+//! The node bounds the `COUNT` of a blocking read. Apply has no such rule, because a script's writes are applied under
+//! other limits than they ran with.
 
 use std::ops::{Bound, Range, RangeInclusive};
 

@@ -2,6 +2,10 @@
 //!
 //! A page holds cells of one class. New cells come from the lowest page of their class that has room, and an empty
 //! page goes back to the allocator. When a class has many holes, `next_move` names the cells whose move empties a page.
+//!
+//! An id is valid within one log entry. `shard recover` can still use ids as cursors, because one program loads the
+//! same files alike. The memory check can miss a moving entry until its next pass. Above 64 GiB of pages, new entries
+//! get their own allocations to save ids, so a replica can hold over a billion.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU16;

@@ -15,6 +15,35 @@
 //! Nothing here reads a clock. Times are microseconds of the node's boot clock, of log time, or of the wall clock;
 //! whole milliseconds would lose a slew of 1/1000 between two appends. The decision, its limits and the figures of
 //! the simulation are in `docs/adr/0005-log-time.md`.
+//!
+//! # Rules and bounds
+//!
+//! 1. The leader stamps entries by its own clock, and stops after 500 ms without a majority (1.2 s on slow links). It
+//!    corrects log time if a majority's clocks contradict it by more than the round trips and 0.2 %. A follower outside
+//!    that majority is measured again.
+//! 2. A replica's *estimate* runs 0.3 % slow while appends arrive. The first append of a term lowers it by up to the
+//!    *band*: a heartbeat and two round trips, between 250 ms and 1 s. So does an append whose age cannot explain its
+//!    lead. A restarted replica takes no estimate from a delayed append.
+//! 3. A new leader starts at the highest estimate that a majority reaches, or at its own if that is lower by at most
+//!    the band. It waits up to 1 s if estimates are too few or differ by more.
+//! 4. A restarted voter has no estimate, so the wall time minus 125 ms stands in, or the last logged time if the wall
+//!    time or the offset is unknown. An opening entry without writes extends all locks by the time that came only from
+//!    wall clocks. The leader sends no log time before that, so that no successor mistakes it for elapsed time.
+//! 5. Nodes exchange clocks every 2 s, and use the fastest sample in 30 s. Clocks before 2024 count as unset.
+//! 6. Log time slews by 0.1 % while it is 50 to 500 ms off. After 2 s beyond that, the leader logs a new offset.
+//! 7. The leader logs one tick a second while keys are due, more for a backlog, and one in 10 s while idle with
+//!    deadlines. A read reports a TTL by the leader's clock, so it needs a tick only if its key is due. A stale or
+//!    bounded read reports it by the replica's estimate.
+//! 8. A clock's rate is wrong if it is off by 0.2 % over a minute, or 1 % over 2 s. Its node keeps its leaderships only
+//!    if no majority agrees on the time.
+//! 9. If the majority returns only with restarted followers, the leader takes back the part of the gap that no wall
+//!    time or estimate confirms. That is a *step back* behind the replicas' estimates. So is a term that starts more
+//!    than the band behind an estimate, or without a wall time in rule 4. An opening entry first logs the offset as
+//!    unknown, or the new one, so that rule 4 cannot undo the step.
+//! 10. A follower cannot tell a step back from a delay. So each append announces it until the follower has answered,
+//!     and the follower takes that append's time. A majority has thus followed before a later write commits. The
+//!     announcement carries the leader's clock even while no majority checks it. If the leader fails before its next
+//!     append, deadlines can be late by the delay of that announcement.
 
 mod discipline;
 mod estimate;

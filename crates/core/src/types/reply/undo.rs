@@ -1,6 +1,10 @@
 //! The replies of steps that undo a transaction in `TransactionMode::AllOrNothing` (docs/adr/0081-atomic-batches.md).
 //!
 //! Apply decides by these rules, so they are a format.
+//!
+//! The leader's overlay cannot run such a batch: its versions are not those of apply, and typed replies carry versions.
+//! The condition of an `Expire` only chooses between two deadlines, and so undoes nothing. At level 5, a node sends the
+//! batch in the mode of `MULTI`, because a refusal would stop working programs during a rolling upgrade.
 
 use super::{Answer, Refusal, Reply};
 use crate::types::{Command, TransactionStep, Version};

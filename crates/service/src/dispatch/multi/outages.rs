@@ -2,6 +2,8 @@
 //!
 //! The node asks each shard for a read of the pipeline's slots. The commands of the shards that refuse it fail, and the
 //! others run together, in their order (docs/adr/0077-ordered-pipelines.md).
+//!
+//! Sent one run at a time instead, a thousand commands would take hundreds of commits.
 
 use std::collections::BTreeMap;
 use std::iter::repeat;

@@ -1,5 +1,9 @@
 //! Runs a transaction that only reads as `MGET` runs: at one point in time, and without a log entry
 //! (docs/adr/0075-read-only-transactions.md).
+//!
+//! Only leaders answer, whatever the connection allows for other reads. Under a lease, it trusts the clocks as other
+//! reads do. Its limit on work applies to each command instead of their sum, because other requests run between the
+//! rounds. The coordinator takes over if its keys keep changing, its slots move, or a reply meets a limit.
 
 use std::sync::Arc;
 

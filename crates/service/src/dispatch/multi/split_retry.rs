@@ -3,6 +3,9 @@
 //!
 //! Each shard of a batch remembers its request id, in either form, and refuses the other form as forgotten. So no step
 //! applies twice (INV-6). Only the parts get the first replies.
+//!
+//! So a split retry of a whole batch is `Unknown`. Below level 6 such a batch is always split, because an older
+//! coordinator tells only one shard.
 
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::TransactionMode;

@@ -1,6 +1,12 @@
 //! Decides which strings are kept, and how much room the kept keys need (docs/adr/0079-kept-keys.md).
 //!
 //! From level 6 on, the flag is set under every policy. So `volatile-cache-lru` protects a key from its first entry on.
+//!
+//! The flag is a bit of the entry, which every format carries. The bit of the volatile policies cannot serve: touches
+//! recompute it, and moves drop it. Strings from before level 6 are cache entries until their next write.
+//!
+//! A write is refused only if the kept keys, with its own and the largest cache entry, exceed the limit. The shard
+//! claims quota for them a step ahead. Neither another claim nor memory pressure takes the kept part.
 
 use super::evict::Footprint;
 use crate::shard::keyspace::entry_sizes::TRACKED_BYTES_MIN;

@@ -1,6 +1,9 @@
 //! Refuses a write that does not fit beside the keys that the policy protects (docs/adr/0025).
 //!
 //! A request is refused as a whole, and only if it makes its keys larger or more. Near the limit a `trial` decides.
+//!
+//! `OutOfMemory` is not remembered, so a retry runs. The routing table keeps the last seven initial settings of lost
+//! generations, so that `shard recover` replays the same refusals. It rejects older replicas.
 
 use bytes::Bytes;
 

@@ -7,6 +7,9 @@
 //! the entries that were moved aside: with its pre-images, they are the state at the snapshot's point.
 //!
 //! If many keys go and many stay, a replica applies the entry outside its runtime (`Machine::takes_long`).
+//!
+//! Each replica decides that by its own state. A refusal that asks for a long entry could stop neither the commit of a
+//! cross-shard batch nor the pipelined updates of a follower cluster.
 
 use crate::feed::{Effect, FeedEvent};
 use crate::shard::digest::EntrySums;

@@ -1,5 +1,7 @@
 //! Builds the large collections of `RESTORE` before their long entry takes the machine's lock. The entry finds them in
 //! the node's `SharedValues`, and has the same effect without them.
+//!
+//! `RESTORE` needs no value transfer: the log has its payload already, and sorting that is faster than applying pages.
 
 use std::sync::Arc;
 

@@ -2,6 +2,10 @@
 //!
 //! All idle times of a shard restart if one cross-shard request, or one report of a follower, names 32,768 of its keys.
 //! `OBJECT ENCODING`, `SWAPDB` and the `EXEC` of a watched key count as uses.
+//!
+//! Only the leader answers. In a transaction, the command runs on an overlay, whose reply is logged. A cross-shard
+//! batch that asks a follower is retried on the leader's overlay. A read at a follower counts up to a second late, or
+//! later while that follower is cut off.
 
 use crate::shard::keyspace::EntryId;
 use crate::shard::machine::Machine;

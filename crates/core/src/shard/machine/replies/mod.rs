@@ -7,6 +7,9 @@
 //!
 //! Replies migrate with their slots. `retry_horizon.rs` tells the leader how far back those of a slot reach.
 //! A recovery brings back only the request ids (`inherited.rs`).
+//!
+//! A retry that overlaps a part in only some slots is refused as forgotten. The source of a migration drops its copies
+//! of the replies, because one that it forgets would hide the real reply when the slot returns.
 
 pub(super) mod anchored;
 mod inherited;

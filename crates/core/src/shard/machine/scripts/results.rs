@@ -2,6 +2,9 @@
 //!
 //! Each script may have read what those before it wrote. So an entry's scripts are applied all or none: only if nothing
 //! but parts has followed the state that they ran on, and none of them was applied before.
+//!
+//! Eviction follows the last script, so that no key vanishes between commands. Apply gives a result no budget, because
+//! a refusal would leave half a script.
 
 use crate::redis::pops::is_pop;
 use crate::shard::machine::Machine;

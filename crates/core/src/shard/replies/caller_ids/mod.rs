@@ -4,6 +4,13 @@
 //! (`clock.rs`). A short hash says that it was applied (`hashes.rs`). The newest also have their reply
 //! (`recent_replies.rs`). A reply that is long or pinned lies in a session of its own instead, which `retry_memory`
 //! keeps. Ids travel in snapshots (`section.rs`) and with their slots (`migration.rs`).
+//!
+//! - An id with more than eight hashes gets one wide hash, or a loader of large batches would fill every shard. That
+//!   hash can refuse a part of a batch that was never applied, so a young id keeps its exact slots.
+//! - An idempotency key is hashed with its operation, because no shard could refuse its reuse for another shard's key.
+//! - The limit is 3 MiB and half of the shard's logged size, up to 4 million hashes and 7 MiB of replies. It does not
+//!   follow the quota, because a limit that falls pushes ids out.
+//! - A lookup asks the sessions too, so a retry may cross an upgrade from level 5.
 
 mod clock;
 mod hashes;

@@ -1,4 +1,7 @@
 //! The acknowledgement of the replies of pops (docs/adr/0006-remembered-replies.md).
+//!
+//! It is a command of its own, because a field would enlarge every write, and an idle sender would never send it. A
+//! late copy of an acknowledged request gets `SessionExpired`, and does not run.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

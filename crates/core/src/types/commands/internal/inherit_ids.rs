@@ -1,4 +1,7 @@
 //! The request ids that a recovered shard takes over from its survivor (docs/adr/0006-remembered-replies.md).
+//!
+//! The slots of an open shard may migrate meanwhile. So the recovery sends the ids again until their receiver still
+//! serves the slots afterwards.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
