@@ -13,6 +13,7 @@ use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
 use crate::shared::channel::Channel;
 use crate::shared::clock::{Instant, now};
+use crate::shared::sessions::sent_before;
 
 /// The metadata of a receipt, in both directions.
 const RECEIPT: &str = "raftcache-receipt";
@@ -65,8 +66,7 @@ impl Ask {
     /// Marks the request as a retry that was first sent `time` ago.
     pub fn sent_before(&mut self, time: Duration) {
         if let Some(id) = self.request_id() {
-            let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
-            id.sent = Some(pb::request_id::Sent::SentBeforeMs(ms));
+            id.sent = Some(sent_before(time));
         }
     }
 

@@ -54,7 +54,6 @@ mod router;
 mod security;
 #[cfg(any(feature = "json", feature = "msgpack"))]
 mod serialization;
-mod sessions;
 #[doc(hidden)]
 pub mod shared;
 mod table;

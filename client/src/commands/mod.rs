@@ -18,7 +18,7 @@ use super::ask::{Answer, Ask};
 use super::calls::{Client, Task};
 use super::error::{Error, Failure};
 use super::requests::GetOptions;
-use super::sessions::Ticket;
+use super::shared::sessions::Ticket;
 use crate::pb;
 use crate::pb::pipeline_request::Operation;
 use crate::pb::pipeline_response::Result as Reply;
@@ -73,7 +73,7 @@ impl Client {
     }
 
     /// Takes a request id, which is released when the operation ends.
-    pub(crate) fn ticket(&self) -> Result<Ticket<'_>, Error> {
+    pub(crate) fn ticket(&self) -> Result<Ticket, Error> {
         let full = || Error::rejected("too_many_in_flight", "too many writes are in flight");
         self.inner.sessions.take().ok_or_else(full)
     }

@@ -15,6 +15,7 @@ pub mod password_file;
 pub mod pem;
 pub mod random;
 pub mod retry_rules;
+pub mod sessions;
 pub mod stream;
 pub mod task;
 pub mod traceparent;

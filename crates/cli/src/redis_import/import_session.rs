@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::{SOURCE_POLICY_METADATA, StatusPage};
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::pb::error_detail::Outcome;
-use raftcache_client::pb::request_id::Sent;
 use raftcache_client::shared::error_detail::detail_of;
+use raftcache_client::shared::sessions::Sessions;
 use raftcache_core::types::commands::SourcePolicy;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
@@ -82,14 +81,12 @@ pub(super) struct ImportSession {
     /// Requests go to the first.
     nodes: Vec<ImportNode>,
     timeout: Duration,
-    name: Bytes,
-    sequence: u64,
+    sessions: Sessions,
 }
 
 impl ImportSession {
     pub fn new(nodes: Vec<ImportNode>, timeout: Duration) -> Self {
-        let name = Bytes::copy_from_slice(&rand::random::<u128>().max(1).to_be_bytes());
-        ImportSession { nodes, timeout, name, sequence: 0 }
+        ImportSession { nodes, timeout, sessions: Sessions::default() }
     }
 
     /// One result for each entry. A retry has all entries, because a shard remembers its reply by their positions. A
@@ -99,16 +96,11 @@ impl ImportSession {
         mut message: pb::ImportKeysRequest,
         policy: SourcePolicy,
     ) -> anyhow::Result<Vec<pb::ImportKeyResult>> {
-        self.sequence += 1;
-        let (began, mut sent, count) = (now(), Sent::First(true), message.entries.len());
+        let mut ticket = self.sessions.take().expect("no other request is in flight");
+        let (began, count) = (now(), message.entries.len());
         let mut known = vec![EntryAttempts::default(); count];
         loop {
-            message.request_id = Some(pb::RequestId {
-                session: self.name.clone(),
-                sequence: self.sequence,
-                sent: Some(sent),
-                windowed: true,
-            });
+            message.request_id = Some(ticket.attempt());
             let mut request = Request::new(message.clone());
             request.set_timeout(self.timeout);
             request
@@ -140,7 +132,6 @@ impl ImportSession {
             );
             self.nodes.rotate_left(1);
             tokio::time::sleep(RETRY_PAUSE).await;
-            sent = Sent::SentBeforeMs((now() - began).as_millis() as u64 + 1);
         }
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! The `importer` writes each key only if it is absent. It passes the others to `present_keys`, which compares them, and
 //! with `--merge` hands them to the `merger`. The `journal` keeps a repeated merge from adding elements twice, and a
-//! `checkpoint` does that for an interrupted restore, and `request_ids` for a request whose reply was lost.
+//! `checkpoint` does that for an interrupted restore, and a request id for a request whose reply was lost.
+//! If the shard has forgotten that reply, an absent queue counts as different. Nodes of 0.1.5 ignore the id.
 //!
 //! Lists, sets, sorted sets and streams are written last, so a running worker finds the job of each id that it pops.
 //! Keys keep their deadlines, whatever `cache.default_ttl` and `limits.*` say. Nodes of 0.1.5 do not order the versions
@@ -14,7 +15,7 @@ mod importer;
 mod journal;
 mod merger;
 mod present_keys;
-mod request_ids;
+mod requests;
 mod totals;
 
 use std::process::ExitCode;
@@ -22,15 +23,16 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use raftcache_admin_model::ImportCheck;
 use raftcache_client::pb;
+use raftcache_client::shared::sessions::Sessions;
 use raftcache_core::types::SlotSet;
 
 use self::checkpoint::Checkpoints;
-pub(super) use self::importer::request_in;
-use self::importer::{ImportMode, Importer, accepts_restore};
+use self::importer::Importer;
 use self::journal::WrittenQueues;
 use self::merger::MergeEnd;
 use self::present_keys::PresentKeys;
-use self::request_ids::RequestIds;
+pub(super) use self::requests::request_in;
+use self::requests::{ImportMode, accepts_restore};
 use self::totals::Restored;
 use super::changes::{Changes, Replayed, RestoreTime, replay};
 use super::closed_shards::ClosedShards;
@@ -168,7 +170,7 @@ async fn restore(
         connections: &connections,
         node: node.clone(),
         mode: ImportMode { replace, reaches_closed: !closed.is_empty() },
-        request_ids: RequestIds::default(),
+        sessions: Sessions::default(),
         destination,
         present_keys,
         checkpoints: &mut checkpoints,

@@ -4,11 +4,16 @@
 //! while others of its session go on must not fall out of that window, so a session gives no number
 //! that is 128 or more above one still in flight; another session is used then.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache_common::limits::SESSION_REPLIES_MAX;
 
+use super::clock::{Instant, now};
 use crate::pb;
+use crate::pb::request_id::Sent;
 
 /// Sessions of one client: more than 100,000 writes in flight.
 const SESSIONS_MAX: usize = 1024;
@@ -56,24 +61,25 @@ impl Session {
 }
 
 /// The sessions of a client.
-#[derive(Debug, Default)]
-pub(super) struct Sessions {
+#[derive(Clone, Debug, Default)]
+pub struct Sessions {
     /// Not async: nothing waits while it is held.
-    sessions: Mutex<Vec<Session>>,
+    sessions: Arc<Mutex<Vec<Session>>>,
 }
 
 /// A request id, given back when dropped.
 #[derive(Debug)]
-pub(super) struct Ticket<'a> {
-    sessions: &'a Sessions,
+pub struct Ticket {
+    sessions: Sessions,
     at: usize,
     sequence: u64,
     name: Bytes,
+    first_sent: Option<Instant>,
 }
 
 impl Sessions {
     /// A new request id; `None` if too many are in flight.
-    pub fn take(&self) -> Option<Ticket<'_>> {
+    pub fn take(&self) -> Option<Ticket> {
         let mut sessions = self.sessions.lock();
         let found = sessions.iter_mut().enumerate().find_map(|(at, session)| {
             session.take().map(|sequence| (at, sequence, session.name.clone()))
@@ -88,19 +94,32 @@ impl Sessions {
                 taken
             }
         };
-        Some(Ticket { sessions: self, at, sequence, name })
+        Some(Ticket { sessions: self.clone(), at, sequence, name, first_sent: None })
     }
 }
 
-impl Ticket<'_> {
+impl Ticket {
     /// The id for the wire, marked as a first attempt.
     pub fn id(&self) -> pb::RequestId {
-        let sent = Some(pb::request_id::Sent::First(true));
+        let sent = Some(Sent::First(true));
         pb::RequestId { session: self.name.clone(), sequence: self.sequence, sent, windowed: true }
+    }
+
+    /// The id for an attempt that is sent now. From the second attempt on, it has the age of the first.
+    pub fn attempt(&mut self) -> pb::RequestId {
+        let retry = self.first_sent.map(|first| sent_before(now() - first));
+        self.first_sent.get_or_insert_with(now);
+        let id = self.id();
+        pb::RequestId { sent: retry.or(id.sent), ..id }
     }
 }
 
-impl Drop for Ticket<'_> {
+/// The mark of a retry whose first attempt was sent `age` ago. It rounds up, so a shard never takes it for younger.
+pub(crate) fn sent_before(age: Duration) -> Sent {
+    Sent::SentBeforeMs(u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1))
+}
+
+impl Drop for Ticket {
     fn drop(&mut self) {
         self.sessions.sessions.lock()[self.at].give_back(self.sequence);
     }
@@ -117,7 +136,7 @@ mod tests {
     fn an_id_in_flight_never_falls_out_of_the_window() {
         let sessions = Sessions::default();
         let mut random = Random::new(11);
-        let mut held: Vec<Ticket<'_>> = Vec::new();
+        let mut held: Vec<Ticket> = Vec::new();
         let mut given = BTreeSet::new();
         let mut newest: BTreeMap<Bytes, u64> = BTreeMap::new();
         for step in 0..20_000 {
@@ -137,6 +156,15 @@ mod tests {
         }
         let used = sessions.sessions.lock().len();
         assert!((5..=100).contains(&used), "few sessions, as each costs the nodes: {used}");
+    }
+
+    #[test]
+    fn only_the_first_attempt_is_marked_as_first() {
+        let mut ticket = Sessions::default().take().unwrap();
+        let (first, second) = (ticket.attempt(), ticket.attempt());
+        assert_eq!(first, ticket.id());
+        assert!(matches!(second.sent, Some(Sent::SentBeforeMs(1..))));
+        assert_eq!(pb::RequestId { sent: first.sent, ..second }, first);
     }
 
     #[test]
