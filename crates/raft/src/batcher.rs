@@ -60,6 +60,7 @@ use self::handover::Handover;
 use self::inbox::{Delivery, MESSAGES_MAX};
 use self::limit::{Decision, LimitGate, QuotaLink};
 pub(crate) use self::long_units::EntryForm;
+use self::overlap::Pace;
 use self::part_writer::PartWriter;
 use self::reaping::Reaping;
 use self::riders::Riders;
@@ -123,13 +124,19 @@ pub struct BatchQueue {
     panics: Arc<AtomicU8>,
 }
 
+/// The batcher's ends of the channels of a `BatchQueue`.
+struct QueueEnds {
+    rx: mpsc::Receiver<QueuedUnit>,
+    inbox: mpsc::Receiver<Box<Delivery>>,
+    riders: Riders,
+}
+
 impl BatchQueue {
-    /// Also returns the batcher's ends of its channels.
     fn new(
         replica: &Replica<Machine>,
         beat: WriteBeat,
         metrics: &RaftMetrics,
-    ) -> (Self, mpsc::Receiver<QueuedUnit>, mpsc::Receiver<Box<Delivery>>, Riders) {
+    ) -> (Self, QueueEnds) {
         let settings = replica.settings();
         let (tx, rx) = mpsc::channel(BUDGET_SHARES * settings.queue_operations_max);
         let (inbox_tx, inbox) = mpsc::channel(MESSAGES_MAX);
@@ -156,7 +163,7 @@ impl BatchQueue {
             #[cfg(test)]
             panics: Arc::default(),
         };
-        (queue, rx, inbox, riders)
+        (queue, QueueEnds { rx, inbox, riders })
     }
 
     /// Queues writes as one unit and waits for their replies.
@@ -344,7 +351,8 @@ impl Batcher {
     ) -> (BatchQueue, Batcher) {
         let settings = replica.settings();
         let seconds = |queue: &str| metrics.queue_delay.with_label_values(&[queue]);
-        let (queue, rx, inbox, riders) = BatchQueue::new(&replica, beat.clone(), metrics);
+        let (queue, QueueEnds { rx, inbox, riders }) =
+            BatchQueue::new(&replica, beat.clone(), metrics);
         let batcher = Batcher {
             pacer: RoundPacer::new(settings),
             member: BeatMember::new(beat),
@@ -403,8 +411,8 @@ impl Batcher {
             let log_full = !self.replica.log_has_capacity();
             let in_flight_max = self.replica.settings().batches_in_flight;
             let can_propose = self.in_flight.len() < in_flight_max && !log_full;
-            let next_round = if can_propose { self.pace().await } else { NextRound::AfterAnswer };
-            let beat_due = self.member.waits_until.take();
+            let Pace { next_round, beat_due } =
+                if can_propose { self.pace().await } else { NextRound::AfterAnswer.into() };
             let can_decide = can_propose && !self.is_paced;
             if can_decide && !self.backlog.is_empty() {
                 self.board_riders();

@@ -113,6 +113,14 @@ impl WriteBeat {
     }
 }
 
+/// A group's wait for the entries of other groups. Ask again when the beat has changed, or at one of these times.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BeatWait {
+    pub(crate) next_round: NextRound,
+    /// The latest end of the wait.
+    pub(crate) ends: Instant,
+}
+
 /// One group's part in the beats of its node.
 #[derive(Debug)]
 pub(crate) struct BeatMember {
@@ -121,25 +129,23 @@ pub(crate) struct BeatMember {
     round: Duration,
     /// The newest beat when the group began to wait. It waits for no later one.
     awaited: Option<u64>,
-    /// When the last `wait` ends at the latest.
-    pub(crate) waits_until: Option<Instant>,
 }
 
 impl BeatMember {
     pub(crate) fn new(beat: WriteBeat) -> Self {
-        BeatMember { beat, round: Duration::ZERO, awaited: None, waits_until: None }
+        BeatMember { beat, round: Duration::ZERO, awaited: None }
     }
 
     pub(crate) fn on_round(&mut self, round: Duration) {
         self.round = (self.round * (AVERAGED_ROUNDS - 1) + round) / AVERAGED_ROUNDS;
     }
 
-    /// When the group may `gather`. Unless that is now, ask again when the beat has changed, and at `waits_until`.
-    pub(crate) fn wait(&mut self, pacer: &RoundPacer) -> NextRound {
+    /// `None` if the group may `gather` now.
+    pub(crate) fn wait(&mut self, pacer: &RoundPacer) -> Option<BeatWait> {
         let state = self.beat.0.state.lock();
         let has_missed_one = self.awaited.is_some_and(|awaited| awaited < state.newest);
         if state.in_flight.is_empty() || state.gathering.is_some() || has_missed_one {
-            return NextRound::Now;
+            return None;
         }
         let round_max = self.round * WAIT_ROUNDS_MAX;
         let wait_max = match is_disabled(Safeguard::BeatWaitEnds) {
@@ -156,12 +162,13 @@ impl BeatMember {
             beats += usize::from(newest.is_none_or(|before| before.beat != entry.beat));
             newest = Some(entry);
         }
-        let Some(newest) = newest else { return NextRound::Now };
-        let next = pacer.next_round(beats, newest.at);
-        if next != NextRound::Now {
-            (self.awaited, self.waits_until) = (Some(state.newest), Some(newest.at + wait_max));
+        let newest = newest?;
+        let next_round = pacer.next_round(beats, newest.at);
+        if next_round == NextRound::Now {
+            return None;
         }
-        next
+        self.awaited = Some(state.newest);
+        Some(BeatWait { next_round, ends: newest.at + wait_max })
     }
 
     /// Yields to the tasks that are ready, for as long as that brings more writes to any group. On a busy node the
