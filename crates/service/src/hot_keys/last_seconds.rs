@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 const SECONDS_MAX: usize = 4;
 
-/// Of one node's clients. Totals since the node's start end its report in postcard, and a `HotView` has rates per second.
+/// Counts the requests of one node's clients. The node's report ends with its totals, and a `HotView` has rates per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestCounts {
     pub operations: u64,

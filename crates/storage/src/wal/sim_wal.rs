@@ -175,7 +175,7 @@ impl SimDisk {
         self.state.lock().flushes
     }
 
-    /// Those of the flushes that had entries. A real log flushes no commit index by itself.
+    /// Counts the flushes that had entries. A real log flushes no commit index by itself.
     pub fn flushes_of_entries(&self) -> u64 {
         self.state.lock().flushes_of_entries
     }
