@@ -1,6 +1,6 @@
 //! Decides which leaders belong on the node of their plain clients, or of their coordinator. That saves round trips. Pure.
 //!
-//! A leader comes on stricter conditions than those on which it stays, so `leaders::load` does not move it back.
+//! A leader comes on stricter conditions than those on which it stays, so `leaders::spreader` does not move it back.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +13,24 @@ use crate::splits::layout_policy::is_first_heavy_load;
 
 /// A node must attract a shard in this many readings, with only pauses between them.
 const READINGS: u32 = 10;
-/// The same for the master as `main_node`. Its clients are sent there, so they will stay.
+/// The master needs only this many readings if it is the `main_node`. Its clients are sent there, so they will stay.
 const MASTER_READINGS: u32 = 3;
 /// A pause of all clients for up to this many readings ends no attraction.
 const PAUSE_READINGS_MAX: u32 = 10;
 /// Operations a second that its clients must send, over all shards.
-const RATE_MIN: u64 = 500;
+pub(super) const RATE_MIN: u64 = 500;
 /// Operations a second that the `main_node` must receive. They are counted, not sampled, so a steady 20 always passes.
 const MAIN_RATE_MIN: u64 = 18;
 /// A leader's first move needs only so many seconds, in which one node has `SOLE_PERCENT` of at least `RATE_MIN` operations.
 /// The load may have begun just before the first second ended.
 const SOLE_SECONDS: usize = 2;
 const SOLE_PERCENT: u64 = 90;
-/// The same while the slots may be about to gather. A transfer would abort a migration, and only one leader has to move then.
+/// The first move needs so many seconds if the slots may gather. A transfer would abort their migration.
 const SOLE_SECONDS_BEFORE_GATHERING: usize = 4;
 /// The weight that a reading keeps at the next one.
 const DECAY: f64 = 0.9;
 /// The share of a shard's operations that attracts its leader, and the share that holds it.
-const ATTRACTING_SHARE: f64 = 2.0 / 3.0;
+pub(super) const ATTRACTING_SHARE: f64 = 2.0 / 3.0;
 const HOLDING_SHARE: f64 = 0.5;
 /// Up to this share of the operations, the coordinator attracts no leader.
 const COORDINATED_SHARE: f64 = 0.1;
@@ -165,7 +165,7 @@ fn sole_node(second: &CountsByNode) -> Option<NodeId> {
     (all >= RATE_MIN && percent_of(of.operations, all) >= SOLE_PERCENT).then_some(*node)
 }
 
-fn has_routing_clients(view: &HotView) -> bool {
+pub(super) fn has_routing_clients(view: &HotView) -> bool {
     view.nodes.values().any(|of| of.process.has_routing_clients)
 }
 
@@ -221,7 +221,7 @@ pub(super) fn main_node(view: &HotView) -> Option<NodeId> {
     (own >= MAIN_RATE_MIN && own as f64 / all as f64 >= ATTRACTING_SHARE).then_some(*node)
 }
 
-fn all_operations(view: &HotView) -> u64 {
+pub(super) fn all_operations(view: &HotView) -> u64 {
     view.nodes.values().map(|of| of.spans.operations).fold(0, u64::saturating_add)
 }
 
@@ -240,7 +240,7 @@ fn wants_leaders(
 }
 
 /// The share of a shard's operations that one node receives.
-fn share(view: &HotView, of: &NodeActivity, shard: ShardId) -> f64 {
+pub(super) fn share(view: &HotView, of: &NodeActivity, shard: ShardId) -> f64 {
     rate_of(&of.shards, shard) / rate_of(&view.shards, shard).max(1.0)
 }
 

@@ -13,7 +13,7 @@ use raftcache_core::types::{NodeId, ShardId};
 use raftcache_service::ShardUsage;
 use raftcache_service::hot_keys::{HotView, NodeActivity};
 
-use crate::leaders::load::is_settled;
+use crate::leaders::spreader::is_settled;
 
 /// Automatic splits stop here.
 const SHARDS_MAX: usize = 64;
