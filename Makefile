@@ -269,7 +269,7 @@ test-monitoring: ## Check alerts and dashboards with Prometheus (TIER=all: wait 
 	exec python3 -B -m tests.monitoring.check --binary "$$binary" $(if $(filter all,$(TIER)),--until-firing)
 
 test-console: PROFILE = dev
-test-console: ## Drive the console in headless Chromium: docs/operate/console.md
+test-console: ## Drive the console in headless Chromium: docs/operate/monitoring.md#use-the-web-console
 	@$(SERVER)
 	exec tests/console/run.sh --binary "$$binary"
 
@@ -310,7 +310,7 @@ DEMOS := hot-key-demo consistent-hash-demo replication-demo performance-demo ben
 .PHONY: $(DEMOS)
 # Quickly built: these two measure no throughput.
 consistent-hash-demo replication-demo: PROFILE = dev
-hot-key-demo: ## Watch a cluster find a hot key and spread its reads: docs/guide/demos.md
+hot-key-demo: ## Watch a cluster find a hot key and spread its reads: docs/guide/fault-tests.md#run-the-demos
 consistent-hash-demo: ## Add a shard, and count the keys that move
 replication-demo: ## Kill a leader, time the failover, and read every key back
 performance-demo: ## See what concurrent clients and pipelines gain

@@ -1,4 +1,4 @@
-"""Demos that start three nodes, show what they measure, and remove the nodes again: docs/guide/demos.md."""
+"""Demos that start three nodes, show what they measure, and remove the nodes again: docs/guide/fault-tests.md#run-the-demos."""
 
 import argparse
 import json

@@ -15,7 +15,7 @@
 //! In a C loop, that option made allocating and freeing 10,000 small blocks at a time slower: 57 ns a block instead of
 //! 18 to 29. Replacing random blocks became faster: about 290 ns instead of 550.
 
-#![expect(unsafe_code, reason = "docs/adr/0017-allocator.md")]
+#![expect(unsafe_code, reason = "docs/adr/0008-memory-layout.md")]
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -43,7 +43,7 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 const THREAD_PURGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A thread that frees a block takes its page back only while it has at most this many of that size. Without a limit it
-/// owns all sparse pages, which no other thread can fill or release (docs/adr/0069-defragmentation.md).
+/// owns all sparse pages, which no other thread can fill or release (docs/adr/0008-memory-layout.md).
 const RECLAIMED_PAGES_MAX: i64 = 2;
 /// mimalloc rounds up to a size class up to here.
 const CLASS_BYTES_MAX: usize = 80 * 1024;

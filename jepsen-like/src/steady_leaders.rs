@@ -1,4 +1,4 @@
-//! Checks that resets alone depose no leader (docs/adr/0039-early-elections.md).
+//! Checks that resets alone depose no leader (docs/adr/0004-reads-and-elections.md).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -17,7 +17,7 @@ from tally import Tally
 from benches.local_cluster import PATIENCE_S
 
 CLIENTS = 8
-# As in docs/guide/sentinel.md.
+# As in docs/reference/redis.md#fail-over-with-sentinel.
 TIMEOUT_S = 0.5
 LENGTHS_S = (0.2, 1.2, 2, 4, 11, 60)
 # By docs/guarantees.md, a write may run late if the link returns sooner.

@@ -1,4 +1,4 @@
-//! The steps of docs/operate/durability.md, while clients read and write.
+//! The steps of docs/operate/deploy.md#change-the-durability, while clients read and write.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Clusters without `cluster.shards`, whose slots gather under transactions (docs/adr/0055-gathered-slots.md).
+//! Clusters without `cluster.shards`, whose slots gather under transactions (docs/adr/0016-shards.md).
 
 use std::collections::BTreeSet;
 use std::path::Path;

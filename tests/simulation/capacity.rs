@@ -1,5 +1,5 @@
 //! Clusters near their memory limit, with hash tags that are larger than the initial quota of a shard. While the cluster
-//! has room, no fast writer, move of slots, drain or restore evicts a key (docs/adr/0016-quotas.md).
+//! has room, no fast writer, move of slots, drain or restore evicts a key (docs/adr/0020-quotas.md).
 
 mod auto_splits;
 mod dataset;

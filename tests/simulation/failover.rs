@@ -1,4 +1,4 @@
-//! Early elections and leases on demand (docs/adr/0039-early-elections.md). All times are virtual.
+//! Early elections and leases on demand (docs/adr/0004-reads-and-elections.md). All times are virtual.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The master, its clients and the leader stay together through a failover (docs/adr/0074-clients-and-leader.md).
+//! The master, its clients and the leader stay together through a failover (docs/adr/0018-leaders-and-clients.md).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! No lease outlasts an early election (docs/adr/0039-early-elections.md), in every order of messages and restarts.
+//! No lease outlasts an early election (docs/adr/0004-reads-and-elections.md), in every order of messages and restarts.
 //!
 //! A living leader has two voters, of which the first may campaign at any time: the rules do not trust the poll. Their
 //! record of promises is the product's own code. All clocks run at one rate, so a lease takes its whole promise.

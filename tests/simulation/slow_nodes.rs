@@ -1,4 +1,4 @@
-//! A leader with a hung, slow or full disk, or without CPU (docs/adr/0067-slow-nodes.md). All times are virtual.
+//! A leader with a hung, slow or full disk, or without CPU (docs/adr/0004-reads-and-elections.md). All times are virtual.
 
 use std::cell::Cell;
 use std::time::Duration;

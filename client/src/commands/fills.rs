@@ -1,4 +1,4 @@
-//! Stampede protection: one caller fills a key while the others wait. See `docs/guide/fills.md`.
+//! Stampede protection: one caller fills a key while the others wait. See `docs/guide/caching.md`.
 
 use std::time::Duration;
 

@@ -85,7 +85,7 @@ pub struct WatchEvent {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Resync {
-    /// Short stable name: one of `docs/guide/watch.md`.
+    /// Short stable name: one of `docs/guide/pubsub.md`.
     pub reason: String,
     /// Forget what you know about the keys of these slots.
     pub slots: SlotRanges,

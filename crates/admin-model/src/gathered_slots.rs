@@ -1,4 +1,4 @@
-//! What operators see of gathered slots (docs/operate/auto-shards.md).
+//! What operators see of gathered slots (docs/operate/nodes.md#let-shards-split-automatically).
 
 use raftcache_core::cluster::slot_layout::{LayoutReason, SlotLayout};
 use raftcache_core::cluster::table::RoutingTable;

@@ -1,4 +1,4 @@
-//! The settings of a cluster in a backup (docs/adr/0049-restores.md).
+//! The settings of a cluster in a backup (docs/adr/0027-backups.md).
 
 use std::collections::BTreeMap;
 

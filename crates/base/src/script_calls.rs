@@ -1,5 +1,5 @@
 //! Carries the server commands of scripts from their threads to the node's Redis front end
-//! (docs/adr/0062-nested-server-commands.md).
+//! (docs/adr/0013-scripts.md).
 //!
 //! The client's node would cost a round trip while shards wait. After a retryable error, the script is rolled back and
 //! runs again.

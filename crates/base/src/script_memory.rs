@@ -1,4 +1,4 @@
-//! The memory of a node's scripts, over all its shards (INV-8, docs/adr/0052-node-budgets.md).
+//! The memory of a node's scripts, over all its shards (INV-8, docs/adr/0021-request-memory.md).
 //!
 //! What a script needs is known only after it has run, and its thread must not wait: the writes of its shard would wait
 //! too. So the scripts of an entry take a *large grant*, all that they may use, if one is free. Otherwise they run with a

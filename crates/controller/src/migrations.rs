@@ -1,4 +1,4 @@
-//! Migrates slots between shards, towards the routing table's target (docs/adr/0014-slot-migration.md).
+//! Migrates slots between shards, towards the routing table's target (docs/adr/0017-slot-migration.md).
 //!
 //! The source's leader drives each migration. A new leader does not resume it: the migration is aborted and started
 //! again. After the decision, the leaders of both groups finish it, each in its own log. So concurrent or stale drivers

@@ -31,7 +31,7 @@ section! {
         seeds: Vec<String> = Vec::new();
         /// Nodes to wait for before the cluster forms.
         expected_nodes: u16 = 3, 1..=64;
-        /// Initial number of shards. `auto` begins with one, and [splits as needed](docs/operate/auto-shards.md).
+        /// Initial number of shards. `auto` begins with one, and [splits as needed](docs/operate/nodes.md#let-shards-split-automatically).
         /// A number that you set keeps the slots spread.
         #[serde(with = "shard_count")]
         shards: u16 = limits::SHARDS_DEFAULT, 1..=limits::SHARDS_MAX;
@@ -42,7 +42,7 @@ section! {
         #[serde(with = "time")]
         split_after: Duration = time::secs(300), time::secs(1)..=time::secs(7 * 24 * 3600);
         /// Replicas per shard of a new cluster: 1, 3 or 5. At most `cluster.expected_nodes`. Later, use
-        /// [`raftcache replicas set`](docs/operate/replicas.md).
+        /// [`raftcache replicas set`](docs/operate/nodes.md#change-the-number-of-replicas).
         replicas: u16 = 3, 1..=5;
         /// The data that one node holds. `0B` takes it from [the memory](docs/operate/deploy.md#estimate-memory-and-disk).
         /// The smallest founder decides.
@@ -52,17 +52,17 @@ section! {
         /// `cluster.maxmemory`.
         #[serde(with = "size")]
         shard_size_max: u64 = 0, 0..=SHARD_BYTES_MAX;
-        /// Most data of a shard that [cannot spill](docs/operate/tier.md#size-memory) to the disk tier; at least
+        /// Most data of a shard that [cannot spill](docs/operate/memory.md#size-memory) to the disk tier; at least
         /// 256KiB. 0 means no limit, or with a tier a share of the memory.
         #[serde(with = "size")]
         shard_memory_max: u64 = 0, 0..=SHARD_BYTES_MAX;
-        /// [Most entries](docs/guide/eviction.md#limit-the-entries) of the whole cache; 0 for no limit.
+        /// [Most entries](docs/guide/eviction.md#change-the-size) of the whole cache; 0 for no limit.
         entries_max: u64 = 0, 0..=ENTRIES_MAX;
         /// The [eviction policy](docs/guide/eviction.md). `auto` is `volatile-cache-lru`, which evicts only cache entries.
         /// Allowed: `auto`, or a policy's name.
         #[serde(with = "auto_value")]
         eviction: Option<EvictionPolicy> = None;
-        /// How leaders confirm the linearizable reads of this node's clients. [`lease`](docs/operate/lease-reads.md) is
+        /// How leaders confirm the linearizable reads of this node's clients. [`lease`](docs/operate/deploy.md#turn-lease-reads-on) is
         /// faster, but needs machines that are never paused. If it is not set, the node uses the value that the cluster
         /// formed with. Allowed: `quorum`, `lease`.
         linearizable_reads: LinearizableReads = LinearizableReads::Quorum;
@@ -71,7 +71,7 @@ section! {
         /// Later, use `CONFIG SET on-majority-loss`. Allowed: `auto`, `empty`, `wait`.
         #[serde(with = "auto_value")]
         on_majority_loss: Option<OnMajorityLoss> = None;
-        /// With `at-least-once`, the cluster [puts back the pops](docs/reference/blocking.md#a-node-dies-during-a-pop)
+        /// With `at-least-once`, the cluster [puts back the pops](docs/guide/job-queues.md#a-node-dies-during-a-pop)
         /// of a dead node. `auto` chooses that for a new cluster. If you name it, each start of this node turns it on, also
         /// after a `CONFIG SET` has turned it off. Allowed: `auto`, `at-most-once`, `at-least-once`.
         #[serde(with = "auto_value")]
@@ -85,10 +85,10 @@ section! {
         /// enough. Use the same value on every node.
         #[serde(with = "time")]
         replace_after: Duration = time::secs(300), time::secs(10)..=time::secs(7 * 24 * 3600);
-        /// [Spread the leaders by load](docs/operate/hot-keys.md#spread-leaders-by-load) as well as by number, and move
+        /// [Spread the leaders by load](docs/operate/shed-load.md#spread-leaders-by-load) as well as by number, and move
         /// them to plain clients. Use the same value on every node.
         spread_by_load: bool = true;
-        /// [Shared secret](docs/operate/tls.md#use-a-secret-instead) for peers without TLS. The node dials with the
+        /// [Shared secret](docs/operate/security.md#use-a-secret-instead) for peers without TLS. The node dials with the
         /// first line and accepts both. Allowed: 1 or 2 lines of at least 16 bytes.
         secret: Secret = Secret::default();
         /// A file with `cluster.secret`, which authenticates peers. Set only one of the two.

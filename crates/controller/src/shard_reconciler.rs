@@ -21,9 +21,9 @@ use crate::timing::{POLL_INTERVAL, REPORT_TIMEOUT};
 /// A setting of the cluster that each shard logs. Each has its own task, so that none waits for another's retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShardSetting {
-    /// See docs/adr/0018-levels.md.
+    /// See docs/adr/0011-levels.md.
     Level,
-    /// See docs/adr/0032-follower.md.
+    /// See docs/adr/0025-change-feed.md.
     Role,
 }
 

@@ -1,4 +1,4 @@
-//! Raises the level of the data directories, and then the cluster's (docs/adr/0018-levels.md). `shard_reconciler` raises
+//! Raises the level of the data directories, and then the cluster's (docs/adr/0011-levels.md). `shard_reconciler` raises
 //! the groups.
 //!
 //! An operator orders the raise to the highest level. A cluster below `Level::FLOOR` serves no client, so each node

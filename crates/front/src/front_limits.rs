@@ -80,7 +80,7 @@ section! {
         /// and no limit for Redis.
         idle_timeout: QuietTimeout<600> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(86_400).into();
         /// The node closes a connection whose client reads no replies, or pauses inside a Redis command, for this time.
-        /// [Subscribers](docs/guide/pubsub.md#limits) may pause longer. While replies lack memory, a
+        /// [Subscribers](docs/guide/pubsub.md#limits-of-pubsub) may pause longer. While replies lack memory, a
         /// [tenth](docs/operate/shed-load.md#slow-clients) can suffice.
         #[serde(with = "time")]
         stall_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);

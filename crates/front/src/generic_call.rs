@@ -1,5 +1,5 @@
 //! The generic `Call` of gRPC and HTTP: runs one Redis data command, `PUBLISH` or `ACL`.
-//! See docs/reference/call.md.
+//! See docs/reference/http.md#run-redis-commands-over-http-and-grpc.
 //!
 //! The Redis protocol has one kind of error, and `Call` has two. The command's own error, such as a wrong type, is a
 //! reply. A failure of the service is an [`Error`] with its outcome, so that the caller's retry rules apply (INV-5).

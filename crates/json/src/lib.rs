@@ -10,7 +10,7 @@
 //! packed, number, budget     the binary form of a value; numbers; limits and errors
 //! ```
 //!
-//! Records, charges and error texts are rules of apply (docs/adr/0063-json-documents.md). Records may be forged: readers
+//! Records, charges and error texts are rules of apply (docs/adr/0009-values.md). Records may be forged: readers
 //! return [`Error::Damaged`], and charge each page that they read.
 
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! Warns of shards that migrations have left above their quotas (docs/adr/0016-quotas.md), and of quotas that
+//! Warns of shards that migrations have left above their quotas (docs/adr/0020-quotas.md), and of quotas that
 //! this node cannot hold.
 
 use raftcache_core::cluster::capacity::{memory_shortage, tier_shortage};

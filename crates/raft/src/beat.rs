@@ -1,4 +1,4 @@
-//! Lets the batchers of a node propose together (docs/adr/0009-batching.md).
+//! Lets the batchers of a node propose together (docs/adr/0003-batching.md).
 //!
 //! A *beat* is one entry of each group that has writes. Entries that are proposed in one turn of the scheduler share a
 //! flush, and one message to each peer. The next beat begins when they are answered.

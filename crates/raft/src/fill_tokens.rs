@@ -1,7 +1,7 @@
 //! The leader's table of fill tokens and of the callers that wait for a fill.
 //!
 //! The leases of memcache (Nishtala et al., "Scaling Memcache at Facebook", NSDI 2013, 3.2.1), with one difference: a
-//! token is checked once more when its fill is applied (docs/adr/0007). Nothing here is replicated.
+//! token is checked once more when its fill is applied (docs/adr/0026). Nothing here is replicated.
 //!
 //! A token keeps other callers waiting until it expires or its term ends. It is overdue then, and still valid.
 //!

@@ -1,4 +1,4 @@
-//! The long work of a node: long entries, scripts, and large requests and reads (docs/adr/0036-large-requests.md).
+//! The long work of a node: long entries, scripts, and large requests and reads (docs/adr/0015-large-requests.md).
 //!
 //! The service tells every node which groups are doing some, so that their callers wait instead of failing.
 

@@ -47,11 +47,11 @@ metric_set! {
         pub fill_answers: IntCounterVec =
             r.counters("fill_answers_total", "Replies to reads that may lead to a fill, counted at the leader", &["answer"])
                 .with_zeros(["hit", "stale", "fill", "busy"]);
-        /// [Fills](../guide/fills.md#load-slowly) of unchanged keys that came after their `token_ttl`. Other callers may have
+        /// [Fills](../guide/caching.md#load-slowly) of unchanged keys that came after their `token_ttl`. Other callers may have
         /// loaded the same value meanwhile.
         #[metric(Section::Requests, "operations")]
         pub late_fills: IntCounter = r.counter("late_fills_total", "Fills after the time of their token, counted at the leader");
-        /// Pops that [their node did not confirm](blocking.md#a-node-dies-during-a-pop), counted on the shard's leader:
+        /// Pops that [their node did not confirm](../guide/job-queues.md#a-node-dies-during-a-pop), counted on the shard's leader:
         /// `delivered`, as a node knew; `put_back`, whose elements may be delivered twice; `key_deleted`; or `failed`, which may
         /// have lost elements.
         #[metric(Section::Requests, "requests")]
@@ -86,7 +86,7 @@ metric_set! {
         #[metric(Section::Disk, "reads")]
         pub carried_reads: IntCounter =
             r.counter("reads_confirmed_by_origin_total", "Forwarded reads that carried their confirmation");
-        /// [Reads that asked for the lease](../operate/lease-reads.md), counted on the shard's leader: `served` by it, or
+        /// [Reads that asked for the lease](../operate/deploy.md#turn-lease-reads-on), counted on the shard's leader: `served` by it, or
         /// `fallback` if a quorum had to confirm them.
         #[metric(Section::Requests, "reads")]
         pub lease_reads: IntCounterVec =

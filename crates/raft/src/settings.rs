@@ -80,12 +80,12 @@ section! {
         #[serde(with = "time")]
         queue_delay_interval: Duration = time::ms(100), time::ms(1)..=time::secs(60);
         /// Recent changes, with their values, that each replica of a watched shard keeps in memory. A
-        /// [watch](docs/guide/watch.md) or a follower cluster that falls further behind must resync. Capped at 1/8 of
+        /// [watch](docs/guide/pubsub.md#watch-keys) or a follower cluster that falls further behind must resync. Capped at 1/8 of
         /// `memory.process_max` (1/32 with the disk tier), divided by `cluster.shards` or by the node's replicas,
         /// whichever is more.
         #[serde(with = "size")]
         feed_ring_size: usize = limits::FEED_RING_BYTES_DEFAULT, 1 << 10..=1 << 40;
-        /// These limits for [fills](docs/guide/fills.md) apply per shard.
+        /// These limits for [fills](docs/guide/caching.md#fill-a-missing-key-once) apply per shard.
         fills: FillLimits = FillLimits::default();
     }
 }

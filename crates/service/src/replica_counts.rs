@@ -1,4 +1,4 @@
-//! Counts the replicas that hold a client's writes, for `WAIT` and `WAITAOF` (docs/adr/0061-wait.md).
+//! Counts the replicas that hold a client's writes, for `WAIT` and `WAITAOF` (docs/adr/0022-clients-wait.md).
 //!
 //! A [`ReplicaWait`] asks the leaders of its shards in short rounds. The first answer of a shard fixes a log index. Later
 //! rounds ask for that index, also at a new leader, so the writes of other clients do not prolong the wait.

@@ -1,6 +1,6 @@
 //! The health of a node's disk: failures, low space and recovery.
 //!
-//! Storage is crash-only (`docs/adr/0003-crash-only-storage.md`): the first failure ends the current *storage
+//! Storage is crash-only (`docs/adr/0002-write-ahead-log.md`): the first failure ends the current *storage
 //! epoch*. Everything durable stops as if the process had crashed, and restarts in the next epoch, once the disk is
 //! writable. Each user of the storage holds a `Reporter` of its epoch, so that late reports from an earlier epoch
 //! are ignored.

@@ -1,5 +1,5 @@
 //! A client gives up on a write, and closes its connection or cancels its call. It repeats the write at the shard's leader,
-//! and deletes the key. If a paused node held the first write, the key must not return (docs/adr/0066-abandoned-writes.md).
+//! and deletes the key. If a paused node held the first write, the key must not return (docs/adr/0022-clients-wait.md).
 //!
 //! Until the last reads there are only writes. So no read hides a shard that takes no writes from `--outage-max`.
 

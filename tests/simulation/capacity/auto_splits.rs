@@ -1,4 +1,4 @@
-//! Automatic shards in nearly full or busy caches (docs/adr/0040-automatic-shards.md).
+//! Automatic shards in nearly full or busy caches (docs/adr/0016-shards.md).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! An application loses nothing while its slots gather and spread (docs/adr/0056-budgets-follow-slots.md).
+//! An application loses nothing while its slots gather and spread (docs/adr/0020-quotas.md).
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Clusters that are sized by `maxmemory`, on nodes whose processes run short of memory (docs/adr/0037-memory.md).
+//! Clusters that are sized by `maxmemory`, on nodes whose processes run short of memory (docs/adr/0020-quotas.md).
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Shards commit batches together (INV-9, docs/adr/0038-cross-shard.md), in every order of their messages.
+//! Shards commit batches together (INV-9, docs/adr/0019-cross-shard.md), in every order of their messages.
 //!
 //! Votes and decisions are the product's own code. The rest is a model: each shard is one log, and a batch locks one slot.
 

@@ -1,4 +1,4 @@
-//! Slots gather in one shard, and spread again (docs/adr/0055-gathered-slots.md).
+//! Slots gather in one shard, and spread again (docs/adr/0016-shards.md).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A reader follows one slot through the change feed (docs/adr/0031-change-feed.md), in every order of a few steps.
+//! A reader follows one slot through the change feed (docs/adr/0025-change-feed.md), in every order of a few steps.
 //!
 //! This checks the rules. `crates/core/src/shard/machine/tests/followed_feed.rs` checks the code that implements them.
 

@@ -1,4 +1,4 @@
-//! Slots move between two groups (docs/adr/0014-slot-migration.md), in every order in which a few steps can happen.
+//! Slots move between two groups (docs/adr/0017-slot-migration.md), in every order in which a few steps can happen.
 //!
 //! What groups know of their slots, and what the controller decides, is the product's own code. The rest is a model:
 //! each group is one log, and has one key a slot.

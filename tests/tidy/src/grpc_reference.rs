@@ -57,7 +57,7 @@ Nodes ignore the `:authority`. With TLS, the library compares it with the certif
 - **Time-outs.** Any number of calls may time out or be cancelled. The connection and its other calls go on.
 - **Keepalive.** A client may send pings at any rate.
 - **Health.** `grpc.health.v1` turns `NOT_SERVING` when a shard has no quorum, as the node sees it. The
-  [watches of that shard end](../guide/watch.md#resume-a-watch) with `UNAVAILABLE`. A failover does neither.
+  [watches of that shard end](../guide/pubsub.md#resume-a-watch) with `UNAVAILABLE`. A failover does neither.
 
 A request that is not gRPC, as from curl, gets the status 400 and the address of the node's [HTTP API](http.md).
 
@@ -69,8 +69,8 @@ A request that is not gRPC, as from curl, gets the status 400 and the address of
 | `grpc-timeout` | request | The deadline. The default is `clients.deadline_default`. |
 | `idempotency-key`, `idempotency-age` | unary write | Makes a [retry](retries.md) safe. |
 | `raftcache-reply-max` | unary request | The largest reply that the client takes, in bytes. The default is 4 MiB. |
-| `traceparent` | request | The caller's [trace](../operate/tracing.md). |
-| `raftcache-receipt` | response, then request | [Acknowledges a pop](call.md#acknowledge-a-pop). |
+| `traceparent` | request | The caller's [trace](../operate/monitoring.md#send-traces-with-opentelemetry). |
+| `raftcache-receipt` | response, then request | [Acknowledges a pop](retries.md#acknowledge-a-pop). |
 | `raftcache-epoch` | response, error | The version of the node's routing table. A client that routes calls `Routing` when it grows. |
 | `raftcache-outcome`, `raftcache-reason` | error | See [errors](#handle-an-error). |
 | `retry-after-ms` | error | How long to wait before a retry. |

@@ -1,4 +1,4 @@
-//! Decides which new defaults a cluster takes when an upgrade finishes (docs/adr/0018-levels.md).
+//! Decides which new defaults a cluster takes when an upgrade finishes (docs/adr/0011-levels.md).
 
 use std::fmt::{self, Display};
 use std::str::FromStr;

@@ -1,5 +1,5 @@
 //! L2: the users of the cluster as one node knows them, and the check of their passwords. Their rights are in
-//! `raftcache_core::acl`. See docs/adr/0020-users.md.
+//! `raftcache_core::acl`. See docs/adr/0029-users.md.
 
 mod auth_settings;
 mod authenticator;

@@ -1,4 +1,4 @@
-//! Divides a budget that clients fill, so that slow clients leave room for others (docs/adr/0065-clients-wait.md).
+//! Divides a budget that clients fill, so that slow clients leave room for others (docs/adr/0022-clients-wait.md).
 //!
 //! A node cannot know how slow a client is before it has given it memory. But slow clients come in crowds that ask for the
 //! same. So each holder belongs to a *class*, usually that of its size. A class may take three quarters of what the other

@@ -1,4 +1,4 @@
-//! Paces the reads of a node's gRPC and HTTP connections (docs/adr/0065-clients-wait.md).
+//! Paces the reads of a node's gRPC and HTTP connections (docs/adr/0022-clients-wait.md).
 //!
 //! To decode and refuse a request costs nearly as much as to serve it, so only an unread request is free. HTTP/2 also spawns
 //! a task for each request that it has read, and nothing can hold those back.

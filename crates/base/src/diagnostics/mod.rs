@@ -1,5 +1,5 @@
 //! L2: how a process examines itself: CPU profiles, threads, the log filter, and the findings of `raftcache doctor`.
-//! See docs/operate/diagnose.md.
+//! See docs/operate/monitoring.md#find-the-cause.
 
 pub mod cpu_profile;
 pub mod finding;
@@ -17,7 +17,7 @@ raftcache_core::section! {
     /// Section `debug`.
     #[derive(Copy)]
     pub struct DebugOptions {
-        /// Serve [profiles](docs/operate/diagnose.md#take-a-cpu-profile) at `/debug/pprof/` to admins. `raftcache dev`
+        /// Serve [profiles](docs/operate/monitoring.md#take-a-cpu-profile) at `/debug/pprof/` to admins. `raftcache dev`
         /// turns it on.
         profiling: bool = false;
     }

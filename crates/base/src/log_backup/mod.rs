@@ -1,4 +1,4 @@
-//! What nodes and `raftcache backup follow` exchange (docs/adr/0076-point-in-time-restore.md).
+//! What nodes and `raftcache backup follow` exchange (docs/adr/0027-backups.md).
 //!
 //! The command stores the log of each shard in [`LogChunk`]s, and takes a [`Cut`] each second. It tells every node how far
 //! it has stored the logs. [`BackupReaders`] keeps the rest for it, the cuts before flushes, and the recent cuts, which a node

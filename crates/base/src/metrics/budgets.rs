@@ -28,7 +28,7 @@ metric_set! {
         used: IntGaugeVec = r.gauges("budget_used_bytes", "Bytes used of a budget", &["budget"]);
         /// The limits, in the order of `raftcache_budget_used_bytes`: `memory.process_max`, `clients.replies_size_max`,
         /// `admission.requests_size_max`, `clients.http_bodies_size_max`, `feed.buffers_size_max`,
-        /// `resp.buffers_size_max`, [two shares](../guide/client-caching.md#limits), `resp.pubsub_size_max`, half of
+        /// `resp.buffers_size_max`, [two shares](../guide/caching.md#limits-of-tracking), `resp.pubsub_size_max`, half of
         /// that, the memory for large requests, that for interpreters and small scripts, four times
         /// `resp.buffers_size_max`, 64 MiB each, and 0 for no limit of its own. They are
         /// [lower while memory is short](../operate/deploy.md#estimate-memory-and-disk).

@@ -1,4 +1,4 @@
-//! A node's copy of the cluster's recent events. See docs/adr/0050-console-history.md.
+//! A node's copy of the cluster's recent events. See docs/adr/0030-operations.md.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! What the process has allocated, what it holds beyond that, and the passes that return it (docs/adr/0069).
+//! What the process has allocated, what it holds beyond that, and the passes that return it (docs/adr/0008).
 
 use std::fs::read_to_string;
 use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering};
@@ -20,7 +20,7 @@ pub static ALLOCATED_BYTES: AtomicIsize = AtomicIsize::new(0);
 pub static PURGE: OnceLock<fn()> = OnceLock::new();
 
 /// No other thread can release the free pages of this one, and the blocks of one size keep up to 512 KiB
-/// (docs/adr/0017-allocator.md).
+/// (docs/adr/0008-memory-layout.md).
 pub fn release_free_pages() {
     if let Some(purge) = PURGE.get() {
         purge();
@@ -71,10 +71,10 @@ metric_set! {
         is_requested: Arc<AtomicBool> = Arc::default();
         /// The passes that have begun, and that have ended.
         progress: Arc<watch::Sender<(u64, u64)>> = Arc::new(watch::Sender::new((0, 0)));
-        /// Memory that the process holds [beyond its live blocks](../operate/deploy.md#fragmentation).
+        /// Memory that the process holds [beyond its live blocks](../operate/memory.md#fragmentation).
         #[metric(Section::Process, "bytes")]
         pub fragmented: IntGauge = r.gauge("memory_fragmented_bytes", "Memory beyond the live blocks");
-        /// Finished passes that [moved the node's data](../operate/deploy.md#fragmentation) to free memory.
+        /// Finished passes that [moved the node's data](../operate/memory.md#fragmentation) to free memory.
         #[metric(Section::Process, "passes")]
         passes: IntCounter = r.counter("defrag_passes_total", "Passes that moved the data to free memory");
     }

@@ -1,4 +1,4 @@
-//! Publish and subscribe over the cluster, without the log (docs/adr/0030-pubsub.md).
+//! Publish and subscribe over the cluster, without the log (docs/adr/0024-pubsub.md).
 //!
 //! The path of a message: [`Broker::publish`], or [`PendingCommit::publish`] for a script -> the node's `broadcast`, which
 //! numbers it -> one `outbox` for each node, this one too -> that node's `inbox`, which keeps the order and finds gaps ->

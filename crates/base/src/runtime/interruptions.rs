@@ -1,6 +1,6 @@
 //! The times at which a node's clients may have given up on it unseen: it stalled, or it heard no peer.
 //!
-//! Their commands are then still in a socket or a queue, and must not run late (docs/adr/0066-abandoned-writes.md).
+//! Their commands are then still in a socket or a queue, and must not run late (docs/adr/0022-clients-wait.md).
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

@@ -1,4 +1,4 @@
-//! L2: where the time of a request goes. See docs/adr/0023-traces.md.
+//! L2: where the time of a request goes. See docs/adr/0030-operations.md.
 //!
 //! Queues read the clock once for each batch. A caller that has waited in one reports that [`Wait`] to its request's
 //! [`Timeline`]. Only a request that is slow or sampled is looked at further: it enters the [`SlowLog`], or the

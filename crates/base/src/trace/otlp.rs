@@ -1,4 +1,4 @@
-//! Sends spans to a collector, by OTLP over gRPC. One export is in flight. docs/adr/0023-traces.md says why this is
+//! Sends spans to a collector, by OTLP over gRPC. One export is in flight. docs/adr/0030-operations.md says why this is
 //! not `opentelemetry-otlp`.
 
 use std::sync::Arc;

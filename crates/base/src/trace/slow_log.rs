@@ -29,7 +29,7 @@ section! {
     /// The slow log: section `slowlog`.
     #[derive(Copy)]
     pub struct SlowLogSettings {
-        /// A request that takes at least this long enters the [slow log](docs/operate/tracing.md#read-the-slow-log).
+        /// A request that takes at least this long enters the [slow log](docs/operate/monitoring.md#read-the-slow-log).
         #[serde(with = "time")]
         threshold: Duration = time::ms(10), time::ms(0)..=time::secs(600);
         /// Entries that the node keeps.

@@ -15,7 +15,7 @@ section! {
     /// The export of traces.
     pub struct TraceSettings {
         /// A collector of OTLP over gRPC. The default port is 4317, or 443 with `https://`. Empty turns
-        /// [tracing](docs/operate/tracing.md) off. Allowed: URL.
+        /// [tracing](docs/operate/monitoring.md#send-traces-with-opentelemetry) off. Allowed: URL.
         endpoint: String = String::new();
         /// The share of requests without a `traceparent` that are traced. Allowed: a ratio, or a percentage such as
         /// `"1%"`.

@@ -1,4 +1,4 @@
-//! `raftcache backup create|follow|verify|restore|list`: snapshots of all shards in a directory or in S3 (docs/adr/0015-backups.md).
+//! `raftcache backup create|follow|verify|restore|list`: snapshots of all shards in a directory or in S3 (docs/adr/0027-backups.md).
 
 mod changes;
 mod closed_shards;

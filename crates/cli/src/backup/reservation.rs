@@ -1,4 +1,4 @@
-//! Keeps the memory for a restore reserved while it runs (docs/adr/0049-restores.md).
+//! Keeps the memory for a restore reserved while it runs (docs/adr/0027-backups.md).
 //!
 //! A cluster has one reservation. It ends with the command, or 5 minutes after a kill, and automatic splits wait for
 //! it. If a shard gets none, the keys must fit without it. It does not cover the limit in entries or the shard memory.

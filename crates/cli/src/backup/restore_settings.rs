@@ -1,4 +1,4 @@
-//! Compares the settings of a backup with those of a cluster, and restores them (docs/adr/0049-restores.md).
+//! Compares the settings of a backup with those of a cluster, and restores them (docs/adr/0027-backups.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! `raftcache kubernetes init|pre-stop|scale-down`: the hooks of the Helm chart (ADR 0022). Pod `N` of the StatefulSet
+//! `raftcache kubernetes init|pre-stop|scale-down`: the hooks of the Helm chart (ADR 0030). Pod `N` of the StatefulSet
 //! is node `N + 1`.
 
 mod api_server;

@@ -1,5 +1,5 @@
 //! `raftcache export`: writes one instant of the cluster to an RDB file, or into a running Redis or Valkey
-//! (docs/guide/export.md).
+//! (docs/guide/live-migration.md#export-to-redis-or-valkey).
 
 mod clock_check;
 mod encoding;

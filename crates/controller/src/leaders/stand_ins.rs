@@ -1,4 +1,4 @@
-//! Keeps a *stand-in* with the plain clients: a leader that is not the preferred one (docs/adr/0074-clients-and-leader.md).
+//! Keeps a *stand-in* with the plain clients: a leader that is not the preferred one (docs/adr/0018-leaders-and-clients.md).
 //! Each node decides for its own leaderships, so this works without the controller. Pure.
 //!
 //! A stand-in moves only to the master, or to the preferred replica. That one never moves without the controller, and

@@ -1,4 +1,4 @@
-//! Quotas: how a node's memory moves between its shards (docs/adr/0016-quotas.md).
+//! Quotas: how a node's memory moves between its shards (docs/adr/0020-quotas.md).
 //!
 //! A shard's *quota* is the size that the controller gives it in the routing table. Its *limit* is the size in its own
 //! log. Apply evicts by the limit and never by the quota, so all replicas evict the same keys (INV-3). Quota moves in

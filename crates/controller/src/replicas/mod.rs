@@ -1,4 +1,4 @@
-//! Makes the replicas match the routing table (docs/adr/0012-membership.md).
+//! Makes the replicas match the routing table (docs/adr/0001-raft.md).
 //!
 //! Each node runs exactly the replicas that the table places on it: those of shards (`driver.rs`), and that of the
 //! controller (`own_replica.rs`). A group's leader reports a member that has long been silent (`silence.rs`). The

@@ -1,5 +1,5 @@
 //! Detects a shrink to one replica that waits because this replica is silent. Once it is reported, the controller rolls
-//! the shrink back and keeps another replica (docs/adr/0046-replica-count.md). Pure.
+//! the shrink back and keeps another replica (docs/adr/0001-raft.md). Pure.
 //!
 //! The node then counts as silent, but its replicas do not move. The next shrink begins only after the leader has
 //! reported the rollback. If the group has already committed the single voter, the first shrink ends as planned.

@@ -1,4 +1,4 @@
-//! Orders what `splits::layout_policy` decides, on the controller's leader (docs/adr/0040-automatic-shards.md).
+//! Orders what `splits::layout_policy` decides, on the controller's leader (docs/adr/0016-shards.md).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Decides how many shards hold slots (docs/adr/0055-gathered-slots.md). Pure.
+//! Decides how many shards hold slots (docs/adr/0016-shards.md). Pure.
 //!
 //! The thresholds are far apart. Slots gather if spanning requests cause a fifth of the writes, below half of the size of a
 //! split. They spread by the rules of `policy`: at that size or a busy core, and below a hundredth of spanning operations.

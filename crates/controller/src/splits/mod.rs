@@ -1,4 +1,4 @@
-//! Changes how many shards hold slots (docs/adr/0040-automatic-shards.md, docs/adr/0055-gathered-slots.md).
+//! Changes how many shards hold slots (docs/adr/0016-shards.md).
 //!
 //! `policy.rs` decides when automatic shards split, and into how many. `layout_policy.rs` adds when the slots gather
 //! in one shard, and spreads them for the reasons of a split. The controller's leader proposes these (`auto_split.rs`).

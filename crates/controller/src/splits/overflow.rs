@@ -1,4 +1,4 @@
-//! Finds the nodes that writers have overfilled during an automatic split (docs/adr/0040-automatic-shards.md).
+//! Finds the nodes that writers have overfilled during an automatic split (docs/adr/0016-shards.md).
 //!
 //! A new shard has its quota before the old ones have shrunk, so the limits on a node exceed its budget meanwhile.
 //!

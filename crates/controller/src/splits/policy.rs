@@ -1,4 +1,4 @@
-//! Decides when automatic shards split, and into how many (docs/adr/0040-automatic-shards.md). Pure.
+//! Decides when automatic shards split, and into how many (docs/adr/0016-shards.md). Pure.
 //!
 //! Splits end under any load: each reason has a measure that a split improves and that the nodes bound.
 

@@ -1,4 +1,4 @@
-//! Scalable Bloom filters with the sizes, hash and bit positions of RedisBloom (ADR 0064). A format of level 4.
+//! Scalable Bloom filters with the sizes, hash and bit positions of RedisBloom (ADR 0009). A format of level 4.
 //!
 //! A filter is a chain of links, which Redis's manual calls sub-filters. A new item sets bits in the last link. When that
 //! link is full, a larger one with half its error rate follows.

@@ -1,4 +1,4 @@
-//! The time of the last backup, and the limits of the shards during a restore (docs/adr/0049-restores.md). From level 3 on.
+//! The time of the last backup, and the limits of the shards during a restore (docs/adr/0027-backups.md). From level 3 on.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Capacity checks for an operator's orders (docs/adr/0016-quotas.md). Each check returns `None` if the keys fit,
+//! Capacity checks for an operator's orders (docs/adr/0020-quotas.md). Each check returns `None` if the keys fit,
 //! and otherwise a message with the figures.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The settings of a cluster whose default depends on its level (docs/adr/0018-levels.md).
+//! The settings of a cluster whose default depends on its level (docs/adr/0011-levels.md).
 //!
 //! A new cluster takes the value that its forming node names, and else the default of its level. A running cluster takes
 //! the new defaults in the entry that raises its level.

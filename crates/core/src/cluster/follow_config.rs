@@ -1,4 +1,4 @@
-//! Whether a cluster follows another one, and the operator's orders about that (docs/adr/0032-follower.md).
+//! Whether a cluster follows another one, and the operator's orders about that (docs/adr/0025-change-feed.md).
 
 use std::fmt;
 

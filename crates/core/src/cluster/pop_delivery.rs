@@ -1,4 +1,4 @@
-//! The setting `pop-delivery`, which holds for the whole cluster (docs/adr/0068-unconfirmed-pops.md).
+//! The setting `pop-delivery`, which holds for the whole cluster (docs/adr/0023-blocking.md).
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
 //! What the leader of a shard reports about its quota, and how much it gives up when it holds more than that
-//! (docs/adr/0016-quotas.md).
+//! (docs/adr/0020-quotas.md).
 //!
 //! The controller moves quota only on these reports (`cluster::machine::quotas`). Nothing here is replicated, so the
 //! rules may change between builds.

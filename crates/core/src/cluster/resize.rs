@@ -1,4 +1,4 @@
-//! A resize: the replacement that changes how many replicas a group has (docs/adr/0046-replica-count.md).
+//! A resize: the replacement that changes how many replicas a group has (docs/adr/0001-raft.md).
 //!
 //! New replicas catch up as learners, and one joint configuration leads to the new voters. Before a group shrinks, the
 //! voters that stay must have caught up. The controller must also confirm the change, because the leader's routing

@@ -1,4 +1,4 @@
-//! What nodes and shards report about memory from level 3 on, and the sizes that follow (docs/adr/0037-memory.md).
+//! What nodes and shards report about memory from level 3 on, and the sizes that follow (docs/adr/0020-quotas.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Whether the slots are gathered in one shard, and why (docs/adr/0055-gathered-slots.md). From level 4 on.
+//! Whether the slots are gathered in one shard, and why (docs/adr/0016-shards.md). From level 4 on.
 
 use serde::{Deserialize, Serialize};
 

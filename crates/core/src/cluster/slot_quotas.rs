@@ -1,5 +1,5 @@
 //! Lets quotas follow the slots, from the order to gather them until they are spread again
-//! (docs/adr/0056-budgets-follow-slots.md). From level 4 on.
+//! (docs/adr/0020-quotas.md). From level 4 on.
 //!
 //! The entry that commits a migration also moves quota from its source to its target. So the quotas keep their sum, and a
 //! full cache needs no free memory. Invariant: meanwhile, a quota is 0 exactly if its shard owns no slot.

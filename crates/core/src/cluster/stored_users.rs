@@ -1,4 +1,4 @@
-//! The users of a cluster as the controller stores them, from level 2 on (docs/adr/0020-users.md).
+//! The users of a cluster as the controller stores them, from level 2 on (docs/adr/0029-users.md).
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -125,7 +125,7 @@ pub struct RoutingTable {
     pub lost_generations: BTreeMap<ShardId, Vec<ReplicaPlacement>>,
 }
 
-/// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).
+/// The replicated state of automatic splits and leader moves (docs/adr/0016-shards.md).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Balancing {
     /// `RoutingTable::target` comes from an automatic split or spread, and no operator has changed it.

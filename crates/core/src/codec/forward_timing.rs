@@ -1,5 +1,5 @@
 //! The optional ends of forwarded frames: a request names its sampled spans, and the response says
-//! where the time went (docs/adr/0023-traces.md).
+//! where the time went (docs/adr/0030-operations.md).
 
 use std::collections::BTreeMap;
 

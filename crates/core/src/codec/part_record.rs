@@ -1,4 +1,4 @@
-//! The log entries of level 3 that carry large or long batches (docs/adr/0036-large-requests.md).
+//! The log entries of level 3 that carry large or long batches (docs/adr/0015-large-requests.md).
 //!
 //! ```text
 //! entry = batch (`log_record`)

@@ -1,4 +1,4 @@
-//! The deadlines of a hash's fields, in its side tree (docs/adr/0042-field-expiry.md). A format of level 3.
+//! The deadlines of a hash's fields, in its side tree (docs/adr/0007-eviction-and-expiry.md). A format of level 3.
 //!
 //! | key | value |
 //! | --- | --- |

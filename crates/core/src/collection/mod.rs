@@ -1,4 +1,4 @@
-//! Hashes, lists, sets, sorted sets, streams and record maps (ADR 0028).
+//! Hashes, lists, sets, sorted sets, streams and record maps (ADR 0009).
 //!
 //! ```text
 //! hash, list, set, sorted_set, stream   typed reads and writes

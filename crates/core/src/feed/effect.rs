@@ -29,7 +29,7 @@ pub struct KeyEffect {
     pub kind: EffectKind,
     /// The stored key, which includes the database.
     pub key: Bytes,
-    /// The key's position in a scan (docs/adr/0008-scan.md).
+    /// The key's position in a scan (docs/adr/0010-listings.md).
     pub scan_position: u32,
     /// The version of the stored value, or of the removed one.
     pub version: Version,

@@ -1,6 +1,6 @@
 //! The change feed: effects, cursors, and the reader that follows slots from shard to shard.
 //!
-//! `shard` records the effects. See docs/adr/0031-change-feed.md.
+//! `shard` records the effects. See docs/adr/0025-change-feed.md.
 
 mod cursor;
 mod effect;

@@ -1,4 +1,4 @@
-//! Values in the RDB format of Redis and Valkey (ADR 0045). The layouts are those that Redis 6.2, 7.0 and 8.8 and
+//! Values in the RDB format of Redis and Valkey (ADR 0028). The layouts are those that Redis 6.2, 7.0 and 8.8 and
 //! Valkey 9.1 write; `payloads.txt` has samples.
 //!
 //! ```text

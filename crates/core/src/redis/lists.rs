@@ -72,13 +72,13 @@ pub(super) const ROWS: &[Row] = &[
         .about("list", "Pop the head of the first non-empty list, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::ListHead))
         .blocking(|call| BlockingCommand::of_pop(call, Awaited::List))
-        .note("Can [wait](blocking.md) on keys of several shards."),
+        .note("Can [wait](../guide/job-queues.md#blocking-commands) on keys of several shards."),
     Row::write("brpop", -3, 207, Level::TWO, |db, keys, args| blocking_pop(db, keys, args, Right))
         .flags(&["write", "blocking"]).keys(1, -2, 1, &[POP])
         .about("list", "Pop the tail of the first non-empty list, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::ListTail))
         .blocking(|call| BlockingCommand::of_pop(call, Awaited::List))
-        .note("Can [wait](blocking.md) on keys of several shards."),
+        .note("Can [wait](../guide/job-queues.md#blocking-commands) on keys of several shards."),
     Row::write("lmpop", -4, 208, Level::TWO, lmpop).flags(&["write", "movablekeys"]).counted_keys(1, 1, &[POP])
         .keys_error(multi_pop_keys_error).about("list", "Pop elements from the first non-empty list")
         .effect(Pops).if_abandoned(PutBackByKey(named_end)),
@@ -87,7 +87,7 @@ pub(super) const ROWS: &[Row] = &[
         .about("list", "Pop elements from the first non-empty list, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(named_end))
         .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::List, ["left", "right"]))
-        .note("Can [wait](blocking.md) on keys of several shards."),
+        .note("Can [wait](../guide/job-queues.md#blocking-commands) on keys of several shards."),
     Row::write("lmove", 5, 210, Level::TWO, lmove).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move an element between lists")
         .effect(Moves).key_calls(move_by_keys)
@@ -96,7 +96,7 @@ pub(super) const ROWS: &[Row] = &[
         .keys(1, 2, 1, &[POP, INSERT]).about("list", "Move an element between lists, or wait for one")
         .effect(Moves).key_calls(move_by_keys)
         .if_abandoned(Cancel).blocking(blocking_move)
-        .note("See [blocking commands](blocking.md)."),
+        .note("See [blocking commands](../guide/job-queues.md#blocking-commands)."),
     Row::write("rpoplpush", 3, 212, Level::TWO, rpoplpush).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move the tail of a list to the head of another")
         .effect(Moves).key_calls(move_by_keys)
@@ -106,7 +106,7 @@ pub(super) const ROWS: &[Row] = &[
         .about("list", "Move the tail of a list to the head of another, or wait for one")
         .effect(Moves).key_calls(move_by_keys)
         .if_abandoned(Cancel).blocking(|call| BlockingCommand::of_move(call, Awaited::List))
-        .note("See [blocking commands](blocking.md)."),
+        .note("See [blocking commands](../guide/job-queues.md#blocking-commands)."),
     Row::write("lset", 4, 214, Level::TWO, lset).flags(&["write", "denyoom"]).key(&[UPDATE])
         .about("list", "Replace the element at an index")
         .effect(Adds).cause(Cause::LSET),

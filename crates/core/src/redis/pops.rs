@@ -14,7 +14,7 @@ use crate::types::{
     TransactionStep,
 };
 
-/// What the node does with a call whose client has left (docs/adr/0029-blocking.md).
+/// What the node does with a call whose client has left (docs/adr/0023-blocking.md).
 #[derive(Clone, Copy, Debug)]
 pub(super) enum IfAbandoned {
     /// The call runs to its end, as any other write does.

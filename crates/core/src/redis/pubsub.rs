@@ -1,4 +1,4 @@
-//! The rows of publish and subscribe, and the messages of a script (docs/adr/0030-pubsub.md).
+//! The rows of publish and subscribe, and the messages of a script (docs/adr/0024-pubsub.md).
 
 use bytes::Bytes;
 

@@ -104,17 +104,17 @@ pub(super) const ROWS: &[Row] = &[
             every replica holds a transaction in memory."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")
-        .note("Reports the [version of `INFO`](redis-tools.md#read-info). In RESP3 it is always 7.4.0, because \
-            redis-py refuses [client-side caching](../guide/client-caching.md) below that."),
+        .note("Reports the [version of `INFO`](redis.md#read-info). In RESP3 it is always 7.4.0, because \
+            redis-py refuses [client-side caching](../guide/caching.md#client-side-caching) below that."),
     Row::server("info", -1, Info).flags(&["loading", "stale"])
         .about("server", "Get information and statistics about the server")
         .categories(&["@dangerous"])
-        .note("Lacks [a few fields](redis-tools.md#read-info) on the internals of Redis, because they have no true \
+        .note("Lacks [a few fields](redis.md#read-info) on the internals of Redis, because they have no true \
             value here."),
     Row::server("lastsave", 1, LastSave).flags(&["loading", "stale", "fast"])
         .about("server", "Return the time of this node's last snapshot")
         .categories(&["@admin", "@dangerous"])
-        .note("A save is a [snapshot of one replica](redis-tools.md#read-info), because each shard has its own log."),
+        .note("A save is a [snapshot of one replica](redis.md#read-info), because each shard has its own log."),
     Row::server("latency", -2, Latency)
         .about("server", "A container for latency diagnostics commands")
         .subcommands(LATENCY),
@@ -124,7 +124,7 @@ pub(super) const ROWS: &[Row] = &[
         .about("server", "A container for commands on modules").subcommands(MODULE),
     Row::server("monitor", 1, Monitor).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Stream the commands of this node's Redis clients")
-        .note("Shows [this node's clients](redis-tools.md#monitor-commands) without the data commands of their \
+        .note("Shows [this node's clients](redis.md#monitor-commands) without the data commands of their \
             scripts, because those may run on another node."),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Mark the start of a transaction block")
@@ -155,11 +155,11 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("sentinel", -2, Sentinel)
         .about("connection", "A container for the commands of Sentinel clients")
         .categories(&[]).subcommands(SENTINEL)
-        .note("Every node is also a [Sentinel](../guide/sentinel.md)."),
+        .note("Every node is also a [Sentinel](redis.md#fail-over-with-sentinel)."),
     Row::server("slowlog", -2, SlowLog)
         .about("server", "A container for slow log commands")
         .subcommands(SLOWLOG)
-        .note("An [entry](../operate/tracing.md#read-the-slow-log) is a request of any protocol, because a pipeline \
+        .note("An [entry](../operate/monitoring.md#read-the-slow-log) is a request of any protocol, because a pipeline \
             or transaction runs as one. It has the first key and the stages instead of the arguments, so that no \
             value is copied or disclosed."),
     Row::server("time", 1, Time).flags(&["loading", "stale", "fast"])
@@ -170,11 +170,11 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("wait", 3, Wait).flags(&["noscript"])
         .about("generic", "Wait for the synchronous replication of all the write commands sent in the context of the current connection")
         .categories(&["@connection"])
-        .note("[Waits for the followers](blocking.md#wait-for-replicas) of the shards that the connection wrote."),
+        .note("[Waits for the followers](../guide/job-queues.md#wait-for-replicas) of the shards that the connection wrote."),
     Row::server("waitaof", 4, WaitAof).flags(&["noscript"])
         .about("generic", "Wait until the writes of the current connection are on disks")
         .categories(&["@connection"])
-        .note("As in Redis 7.2. [Waits for the disks](blocking.md#wait-for-replicas) of the shards that the connection wrote."),
+        .note("As in Redis 7.2. [Waits for the disks](../guide/job-queues.md#wait-for-replicas) of the shards that the connection wrote."),
     Row::server("watch", -2, Watch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .keys(1, -1, 1, &[&["RO"]])
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
@@ -271,12 +271,12 @@ const CLIENT: &[Row] = &[
         .about("connection", "Set the current connection name"),
     Row::server("client|tracking", -3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Enable or disable server assisted client side caching support")
-        .note("Covers the whole cluster. [Client-side caching](../guide/client-caching.md) lists the differences."),
+        .note("Covers the whole cluster. [Client-side caching](../guide/caching.md#client-side-caching) lists the differences."),
     Row::server("client|trackinginfo", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Return information about server assisted client side caching for the current connection"),
     Row::server("client|unblock", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Unblock a client blocked in a blocking command from a different connection")
-        .note("Returns 0 once the pop of the [blocking command](blocking.md) has begun, because a proposed write \
+        .note("Returns 0 once the pop of the [blocking command](../guide/job-queues.md#blocking-commands) has begun, because a proposed write \
             cannot be withdrawn."),
     Row::server("client|unpause", 2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Resume processing of clients that were paused"),
@@ -363,7 +363,7 @@ const CONFIG: &[Row] = &[
         .note("The counters of `/metrics` keep growing, as Prometheus requires."),
     Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Set configuration parameters to the given values")
-        .note("Changes [some settings](redis-tools.md#use-config-set). The others accept only their current value, \
+        .note("Changes [some settings](redis.md#use-config-set). The others accept only their current value, \
             because a node reads them from its configuration at the start."),
 ];
 

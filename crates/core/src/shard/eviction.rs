@@ -1,7 +1,7 @@
 //! Chooses the cache entry to evict when the shard is full. The order is replicated state: it changes only inside
 //! apply, and every replica chooses the same victim (INV-3).
 //!
-//! All policies work on the same queues, so a change of policy rewrites no entry (docs/adr/0025).
+//! All policies work on the same queues, so a change of policy rewrites no entry (docs/adr/0007).
 //!
 //! An entry has a rank, a count of uses and a tick, and each rank has a queue. A policy scores the oldest entry of each
 //! queue. The policies' constants are rules of apply. ARC and S3-FIFO divide a shard by entries, not bytes. Ghosts and

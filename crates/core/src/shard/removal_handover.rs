@@ -1,5 +1,5 @@
 //! What the source of a migration knew about keys that have existed or were deleted, for the watches and fills that began there
-//! (docs/adr/0071-flushes-and-watches.md). A format of level 6.
+//! (docs/adr/0014-transactions.md). A format of level 6.
 //!
 //! Its versions are the source's, which mean nothing beside those of the target's own removed keys. So it is kept apart.
 //!

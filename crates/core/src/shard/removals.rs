@@ -1,6 +1,6 @@
 //! The approximate version at which each key was last removed. Fills need it for absent keys.
 //!
-//! A fill may store its value only if the key has not changed since its token was granted (docs/adr/0007). A
+//! A fill may store its value only if the key has not changed since its token was granted (docs/adr/0026). A
 //! present key shows that by its version; an absent key has none. So the latest removal is kept for each of a fixed
 //! number of buckets of the key hash: a fixed number of bytes, the same on every replica. Keys that share a bucket
 //! sometimes refuse each other's fills, which costs a fill and never gives a wrong value. Below level 5, the

@@ -1,11 +1,11 @@
-//! The keys that a shard held and has removed, for the watches of absent keys (docs/adr/0071-flushes-and-watches.md).
+//! The keys that a shard held and has removed, for the watches of absent keys (docs/adr/0014-transactions.md).
 //!
 //! A watch saw its key absent at some version. If the key is absent again, it has existed meanwhile only if an entry
 //! with a higher version was removed. So each removed entry leaves its hash and its own version, not that of the
 //! removal: the removal of a key that is older than the watch never matters.
 //!
 //! A fill is also refused by the delete of an old or absent key. So from level 6 on, a second table has the version of
-//! each delete (docs/adr/0007-fill-tokens.md). No number of deletes can abort a watch.
+//! each delete (docs/adr/0026-fills-and-hot-keys.md). No number of deletes can abort a watch.
 //!
 //! A bucket keeps its highest versions. Once it is full, the lowest of them stands for all other keys. So no key is
 //! missed, and the state does not depend on the order of the removals, which can differ between replicas (INV-3).

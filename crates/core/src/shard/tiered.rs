@@ -1,4 +1,4 @@
-//! Strings whose bytes may lie in the disk tier (docs/adr/0034).
+//! Strings whose bytes may lie in the disk tier (docs/adr/0008).
 //!
 //! In a machine with a tier, every long string is a shared `TieredValue`. Its contents never change. Its residency
 //! does, at any time and without the machine's lock, and no replicated state depends on that. So keyspaces, staged

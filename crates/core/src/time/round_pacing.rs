@@ -1,4 +1,4 @@
-//! Decides when a leader starts a log entry or a read barrier while others are in flight (docs/adr/0009-batching.md).
+//! Decides when a leader starts a log entry or a read barrier while others are in flight (docs/adr/0003-batching.md).
 //!
 //! A *round* is the round trip of an entry or barrier to a majority. Overlapping rounds shorten the wait of concurrent
 //! clients, but cost CPU time and flushes. So rounds overlap only while the network takes most of their time.

@@ -1,4 +1,4 @@
-//! The terms of the commit over shards (docs/adr/0038-cross-shard.md). `shard::batch_ledger` has its rules.
+//! The terms of the commit over shards (docs/adr/0019-cross-shard.md). `shard::batch_ledger` has its rules.
 
 use std::fmt;
 
@@ -80,7 +80,7 @@ impl ShardMask {
     }
 }
 
-/// The batches that a held shard still has prepared (docs/adr/0058-overdue-batches.md). Level 4.
+/// The batches that a held shard still has prepared (docs/adr/0019-cross-shard.md). Level 4.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OverdueBatches {
     /// Each with its participants.

@@ -1,4 +1,4 @@
-//! The stored form of a compressed string (docs/adr/0033-compression.md), from level 2 on:
+//! The stored form of a compressed string (docs/adr/0008-memory-layout.md), from level 2 on:
 //!
 //! ```text
 //! codec u8 | plain length u32, little-endian | one LZ4 block or Zstandard frame

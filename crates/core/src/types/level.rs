@@ -1,4 +1,4 @@
-//! The cluster level: one number for every format and every rule of apply (docs/adr/0018-levels.md).
+//! The cluster level: one number for every format and every rule of apply (docs/adr/0011-levels.md).
 //!
 //! The `rules!` tables list the rules of replay, the rules of stored formats, and the gates. Code asks for a rule by its name:
 //! `level.has_kept_keys()`, or `level.allows(Level::KEPT_KEYS)`.

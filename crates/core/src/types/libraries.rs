@@ -1,4 +1,4 @@
-//! The libraries of `FUNCTION LOAD` as the routing table holds them, from level 3 on (docs/adr/0019-scripts.md).
+//! The libraries of `FUNCTION LOAD` as the routing table holds them, from level 3 on (docs/adr/0013-scripts.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

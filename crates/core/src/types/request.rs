@@ -150,7 +150,7 @@ impl Multi {
     }
 }
 
-/// One page of a scan over the keys of a database. See docs/adr/0008-scan.md.
+/// One page of a scan over the keys of a database. See docs/adr/0010-listings.md.
 #[derive(Clone, Debug)]
 pub struct ScanRequest {
     pub scope: KeyScope,

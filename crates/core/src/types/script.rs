@@ -1,4 +1,4 @@
-//! The text of a Lua script, and the interface between a shard and the interpreter (docs/adr/0019-scripts.md).
+//! The text of a Lua script, and the interface between a shard and the interpreter (docs/adr/0013-scripts.md).
 
 use std::fmt;
 
@@ -143,7 +143,7 @@ pub trait Interpreter {
         bytes_max
     }
 
-    /// Begins runs that may be discarded (docs/adr/0054-bulk-steps.md). Their functions use copies of their libraries.
+    /// Begins runs that may be discarded (docs/adr/0019-cross-shard.md). Their functions use copies of their libraries.
     fn begin_pass(&mut self) {}
 
     /// Ends those runs. Unless they are kept, they have logged nothing, and used no random numbers.

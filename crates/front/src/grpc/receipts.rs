@@ -1,4 +1,4 @@
-//! Receipts of `Call`: how a caller acknowledges the reply of a pop (docs/reference/call.md).
+//! Receipts of `Call`: how a caller acknowledges the reply of a pop (docs/reference/http.md#run-redis-commands-over-http-and-grpc).
 //!
 //! A receipt holds the size of the reply above the 16 bits of its slot, so any node can take it. A false one frees nothing
 //! but the same user's reply to the request id that comes with it.

@@ -23,7 +23,7 @@ metric_set! {
         #[metric(Section::Requests, "commands")]
         pub redis_errors: IntCounterVec =
             r.counters("redis_command_errors_total", "Redis commands that got an error", &["command"]);
-        /// The time that Redis commands [ran](../operate/diagnose.md#find-the-culprit), on whichever node.
+        /// The time that Redis commands [ran](../operate/monitoring.md#find-slow-commands-and-big-keys), on whichever node.
         #[metric(Section::Requests, "seconds")]
         pub redis_run_seconds: CounterVec =
             r.float_counters("redis_command_run_seconds_total", "Time that Redis commands ran", &["command"]);
@@ -78,13 +78,13 @@ metric_set! {
         /// Logical size of this replica, as counted against the shard's limit.
         #[metric(Section::Shards, "bytes")]
         pub shard_bytes: IntGaugeVec = r.gauges("shard_bytes", "Logical bytes held", &["shard"]);
-        /// Logical size of this replica before [compression](../operate/compression.md).
+        /// Logical size of this replica before [compression](../operate/memory.md#compress-values).
         #[metric(Section::Shards, "bytes")]
         pub shard_plain_bytes: IntGaugeVec = r.gauges("shard_plain_bytes", "Bytes before compression", &["shard"]);
         /// The shard's current quota of logical bytes.
         #[metric(Section::Shards, "bytes")]
         pub shard_max_bytes: IntGaugeVec = r.gauges("shard_max_bytes", "Quota of logical bytes", &["shard"]);
-        /// Logical bytes that [cannot spill](../operate/tier.md#size-memory) to the disk tier.
+        /// Logical bytes that [cannot spill](../operate/memory.md#size-memory) to the disk tier.
         #[metric(Section::Shards, "bytes")]
         pub shard_unspillable: IntGaugeVec = r.gauges("shard_unspillable_bytes", "Bytes that never spill", &["shard"]);
         /// Logical bytes of the [kept keys](../guide/eviction.md#know-which-keys-are-kept), which the default policy never evicts.

@@ -26,10 +26,10 @@ metric_set! {
         /// Slots that still have to migrate.
         #[metric(Section::Cluster, "slots")]
         slots_to_move: IntGauge = r.gauge("cluster_slots_to_move", "Slots that still have to migrate");
-        /// Shards that have lost their majority, and serve no client until they are [recovered](../operate/recover.md#recover-a-shard).
+        /// Shards that have lost their majority, and serve no client until they are [recovered](../operate/runbook.md#recover-a-shard).
         #[metric(Section::Cluster, "shards")]
         closed_shards: IntGauge = r.gauge("cluster_closed_shards", "Shards that wait for their recovery");
-        /// The slots are [gathered in one shard](../operate/auto-shards.md), or on their way there.
+        /// The slots are [gathered in one shard](../operate/nodes.md#let-shards-split-automatically), or on their way there.
         #[metric(Section::Cluster, "0 or 1")]
         slots_gathered: IntGauge = r.gauge("cluster_slots_gathered", "1 if the slots are gathered in one shard");
         /// Shards, and the controller, that have yet to reach the count of `raftcache replicas set`.

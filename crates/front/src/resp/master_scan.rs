@@ -1,4 +1,4 @@
-//! `SCAN`, `KEYS` and flushes on the cluster port, where a client asks each master separately (docs/adr/0008-scan.md).
+//! `SCAN`, `KEYS` and flushes on the cluster port, where a client asks each master separately (docs/adr/0010-listings.md).
 //!
 //! A slot can go to a master that the client has scanned already, or does not know. So a scan runs in passes, and leaves
 //! a slot to another master only if the slot is still there when the last pass ends. The cursor names its pass.

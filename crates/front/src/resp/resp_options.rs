@@ -77,8 +77,8 @@ section! {
         #[serde(with = "size")]
         keys_size_max: usize = 32 << 20, 1..=1 << 30;
         /// Total size of the published messages that wait for subscribers. The other
-        /// [limits of pub/sub](docs/guide/pubsub.md#limits) and of
-        /// [client-side caching](docs/guide/client-caching.md#limits) are shares of it. Capped at 1/16 of
+        /// [limits of pub/sub](docs/guide/pubsub.md#limits-of-pubsub) and of
+        /// [client-side caching](docs/guide/caching.md#limits-of-tracking) are shares of it. Capped at 1/16 of
         /// `memory.process_max`.
         #[serde(with = "size")]
         pubsub_size_max: usize = PUBSUB_BYTES_DEFAULT, 4 << 20..=1 << 40;

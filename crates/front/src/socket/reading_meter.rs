@@ -1,4 +1,4 @@
-//! Measures how a client reads its replies, by the bytes that its socket takes (docs/adr/0065-clients-wait.md).
+//! Measures how a client reads its replies, by the bytes that its socket takes (docs/adr/0022-clients-wait.md).
 //!
 //! A pause says little. The client's kernel opens its window in steps, which grow with its buffer, so a steady reader can
 //! show no progress for many seconds. But the socket has always taken at least what the client has read. So the meter

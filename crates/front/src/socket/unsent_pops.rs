@@ -1,4 +1,4 @@
-//! The pops of a gRPC or HTTP connection whose replies the socket has not taken yet (docs/adr/0068-unconfirmed-pops.md).
+//! The pops of a gRPC or HTTP connection whose replies the socket has not taken yet (docs/adr/0023-blocking.md).
 //!
 //! The HTTP library reports no writes. But it drops a piece of a body only once it has written the piece, or has copied
 //! it to the buffer that its next flush empties. So a pop is confirmed at the first flush after its last piece is dropped.

@@ -19,7 +19,7 @@ Every failed operation has a **reason** and an **outcome**:
 - `Unknown`: the operation may have been applied, or may be applied later. Retry only with the same request id, which
   returns the first reply. Otherwise read the key and compare its version.
 
-Over gRPC, a failed condition is a normal reply with the current version. For [`Call`](call.md#errors), a Redis
+Over gRPC, a failed condition is a normal reply with the current version. For [`Call`](http.md#errors-of-call), a Redis
 command's own error is a normal reply too.
 
 ## Find the reason and the outcome

@@ -52,7 +52,7 @@ pub struct Config {
     pub cluster: Cluster,
     /// See [Security](docs/operate/security.md). The node reads the files when it starts.
     pub auth: AuthSettings,
-    /// See [TLS](docs/operate/tls.md). The node reads the files again when they change.
+    /// See [TLS](docs/operate/security.md#set-up-tls). The node reads the files again when they change.
     pub tls: TlsSettings,
     /// The write-ahead log. Durability `memory` does not use it.
     pub wal: Wal,
@@ -62,7 +62,7 @@ pub struct Config {
     pub peer: PeerOptions,
     /// These keys limit the requests that a node forwards to leaders on other nodes.
     pub forward: ForwardLimits,
-    /// These keys limit the [watches](docs/guide/watch.md) at one node.
+    /// These keys limit the [watches](docs/guide/pubsub.md#watch-keys) at one node.
     pub feed: FeedLimits,
     /// These keys limit the concurrent work of a node, and its rate. The
     /// [overload page](docs/operate/shed-load.md#handle-overload) explains how to handle overload.
@@ -76,14 +76,14 @@ pub struct Config {
     pub http: HttpOptions,
     /// These keys configure the [Redis protocol](docs/reference/redis.md).
     pub resp: RespOptions,
-    /// See [Sentinel](docs/guide/sentinel.md).
+    /// See [Sentinel](docs/reference/redis.md#fail-over-with-sentinel).
     pub sentinel: SentinelOptions,
     /// At startup, the node caps other limits at a share of `memory.process_max`, and logs each change. Their
     /// descriptions give the shares.
     pub memory: Memory,
-    /// The [disk tier](docs/operate/tier.md) of this node.
+    /// The [disk tier](docs/operate/memory.md#use-a-disk-tier) of this node.
     pub tier: TierSettings,
-    /// The [`OTEL_*` variables](docs/operate/tracing.md#use-the-opentelemetry-variables) set these keys too.
+    /// The [`OTEL_*` variables](docs/operate/monitoring.md#use-the-opentelemetry-variables) set these keys too.
     pub tracing: TraceSettings,
     pub slowlog: SlowLogSettings,
     pub runtime: Runtime,
@@ -170,7 +170,7 @@ section! {
         /// [Redis Cluster clients](docs/reference/redis.md#use-the-cluster-port). Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         resp_cluster: Option<SocketAddr> = None;
-        /// [Sentinel clients](docs/guide/sentinel.md). Empty means no such port.
+        /// [Sentinel clients](docs/reference/redis.md#fail-over-with-sentinel). Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         sentinel: Option<SocketAddr> = None;
         /// The data port to which `listen.sentinel` sends its clients. Empty means no such port.
@@ -181,7 +181,7 @@ section! {
         unix_socket: PathBuf = PathBuf::new();
         /// Its permissions, as `unixsocketperm`. Allowed: octal 600 to 777.
         unix_socket_mode: SocketMode = SocketMode::OWNER;
-        /// Other nodes. Beyond loopback, the port needs [mutual TLS or `cluster.secret`](docs/operate/tls.md).
+        /// Other nodes. Beyond loopback, the port needs [mutual TLS or `cluster.secret`](docs/operate/security.md#set-up-tls).
         peer: SocketAddr = local(9001);
     }
 }
@@ -298,7 +298,7 @@ section! {
 }
 
 impl Runtime {
-    /// Never 0. On two cores a second worker costs more than it adds (docs/adr/0009).
+    /// Never 0. On two cores a second worker costs more than it adds (docs/adr/0003).
     pub fn workers(&self) -> usize {
         match (self.worker_threads, std::thread::available_parallelism().map_or(1, usize::from)) {
             (0, ..=2) => 1,
@@ -323,7 +323,7 @@ section! {
         /// `off` (or `nothing`), `error` (`fatal`, `panic`), `warn` (`warning`), `info` (`notice`), `debug` (`verbose`)
         /// and `trace`. The node warns about a directive that names neither a level nor a module, and uses the default
         /// if none is valid. Startup warnings about settings pass every filter except `off`. You can
-        /// [change the filter at run time](docs/operate/diagnose.md#change-the-log-level). Allowed: directives.
+        /// [change the filter at run time](docs/operate/monitoring.md#change-the-log-level). Allowed: directives.
         filter: String = "info,openraft=error".to_owned();
     }
 }

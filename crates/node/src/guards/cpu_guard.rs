@@ -1,4 +1,4 @@
-//! Watches the process's CPU use, and sets the share of requests that the node sheds (docs/adr/0027).
+//! Watches the process's CPU use, and sets the share of requests that the node sheds (docs/adr/0022).
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Runs the passes that copy the data and the logs of all local replicas to new allocations (docs/adr/0069).
+//! Runs the passes that copy the data and the logs of all local replicas to new allocations (docs/adr/0008).
 //!
 //! The allocator puts the copies into the holes of a few pages, so the others become free.
 //!

@@ -1,4 +1,4 @@
-//! Decides when a node moves its data to free sparse pages (docs/adr/0069).
+//! Decides when a node moves its data to free sparse pages (docs/adr/0008).
 //!
 //! *Waste* is resident memory beyond the live blocks. No pass frees all of it, so only the waste above what the last pass
 //! has left counts as *movable*.

@@ -1,4 +1,4 @@
-//! A node's lag: how long its work waits for the disk or for a CPU (docs/adr/0067-slow-nodes.md). Pure.
+//! A node's lag: how long its work waits for the disk or for a CPU (docs/adr/0004-reads-and-elections.md). Pure.
 //!
 //! A node judges itself by a median, and its peers by a mean. So one stall does not make a node slow, but keeps it from
 //! counting as fast.

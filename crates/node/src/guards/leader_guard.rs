@@ -1,5 +1,5 @@
 //! Transfers the leaderships of a node that is reluctant to lead, and decides whether it is slow
-//! (docs/adr/0067-slow-nodes.md). Nothing here waits for the disk.
+//! (docs/adr/0004-reads-and-elections.md). Nothing here waits for the disk.
 //!
 //! A slow node would also delay every command that it forwards, so it reports to the Sentinels as not ready. Once none
 //! names it, it closes the connections of `listen.resp_sentinel` between their commands, because many libraries ask for

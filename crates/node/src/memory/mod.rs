@@ -1,4 +1,4 @@
-//! Divides a node's memory (docs/adr/0037-memory.md).
+//! Divides a node's memory (docs/adr/0020-quotas.md).
 //!
 //! `shares.rs` divides the memory limit, and `sizing.rs` finds how much data and how large a request the node can take.
 //! `replica_shares.rs` gives each replica its part, with a ring of the size that `feed_rings.rs` chooses.

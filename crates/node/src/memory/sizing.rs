@@ -1,4 +1,4 @@
-//! How much data, and how large a request, this node's memory can take (docs/adr/0037-memory.md).
+//! How much data, and how large a request, this node's memory can take (docs/adr/0020-quotas.md).
 
 use raftcache_base::metrics::process::machine_bytes;
 use raftcache_core::cluster::sizing::NodeMemory;

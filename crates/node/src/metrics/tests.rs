@@ -27,7 +27,7 @@ fn heading(section: Section) -> &'static str {
         Section::Disk => "Log and disk",
         Section::Tier => {
             "Disk tier\n\n\
-             All are 0 on a node without a [tier](../operate/tier.md)."
+             All are 0 on a node without a [tier](../operate/memory.md#use-a-disk-tier)."
         }
         Section::Follower => {
             "Follower cluster\n\n\

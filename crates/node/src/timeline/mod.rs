@@ -1,4 +1,4 @@
-//! Records the events and the last hour that the console shows. See docs/adr/0050-console-history.md.
+//! Records the events and the last hour that the console shows. See docs/adr/0030-operations.md.
 
 pub(crate) mod exchange;
 mod history_sampler;

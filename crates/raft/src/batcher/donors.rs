@@ -1,4 +1,4 @@
-//! Tells a full shard that quota is about to be offered (docs/adr/0016-quotas.md).
+//! Tells a full shard that quota is about to be offered (docs/adr/0020-quotas.md).
 //!
 //! The room of expired keys shows in the routing table only after their leader has reaped and reported them. This node's
 //! replicas of the other shards show it at once, so a write can wait for it instead of evicting or failing.

@@ -1,4 +1,4 @@
-//! Keeps a shard from evicting while the cluster has free memory (docs/adr/0016-quotas.md).
+//! Keeps a shard from evicting while the cluster has free memory (docs/adr/0020-quotas.md).
 //!
 //! Only the batcher knows the entries in flight, so it proposes changes of the memory limit: to the quota, and upwards
 //! before the shard owns incoming slots. It holds back writes that would evict while more quota is expected. The limit

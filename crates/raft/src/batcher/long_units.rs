@@ -1,5 +1,5 @@
 //! The caller's side of units that are too large for one entry, or exceed the budgets of an ordinary one
-//! (docs/adr/0036-large-requests.md).
+//! (docs/adr/0015-large-requests.md).
 //!
 //! Later units pass such a unit. That keeps the order of a pipeline: its steps for a shard are one write, and the next
 //! is sent after the reply. Only the updates of a follower cluster are ordered and queued together.

@@ -1,4 +1,4 @@
-//! Keeps the results of scripts that have only read out of the log (docs/adr/0075-read-only-transactions.md).
+//! Keeps the results of scripts that have only read out of the log (docs/adr/0014-transactions.md).
 //!
 //! The leader passes a read barrier after the run, in the same term, because a deposed leader may have shown an old
 //! state (INV-1). If a script has met an expired key, the leader first logs the overlay's time, because the next

@@ -1,4 +1,4 @@
-//! Proposes ticks before writes that need the room of expired keys or fields (docs/adr/0004-eviction-and-expiry.md).
+//! Proposes ticks before writes that need the room of expired keys or fields (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! The writes wait only until they fit, and only for what had expired when they began to wait. So steady expiry cannot
 //! starve them.

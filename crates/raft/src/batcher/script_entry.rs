@@ -1,4 +1,4 @@
-//! The batcher's part in scripts (docs/adr/0019-scripts.md). They run when all earlier entries are applied, and nothing
+//! The batcher's part in scripts (docs/adr/0013-scripts.md). They run when all earlier entries are applied, and nothing
 //! but parts is proposed until their entry is.
 
 use std::collections::VecDeque;

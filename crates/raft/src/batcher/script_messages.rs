@@ -1,4 +1,4 @@
-//! Sends the messages of an entry's scripts when it is applied, so in log order (docs/adr/0030-pubsub.md).
+//! Sends the messages of an entry's scripts when it is applied, so in log order (docs/adr/0024-pubsub.md).
 
 use std::sync::Weak;
 

@@ -1,4 +1,4 @@
-//! Begins snapshots of all shards at one instant (docs/adr/0015-backups.md).
+//! Begins snapshots of all shards at one instant (docs/adr/0027-backups.md).
 //!
 //! Once all shards are held, each leader confirms its leadership and begins a walk, if it is still at the held index. So
 //! all were at their indexes together, and none had a prepared batch. Nothing is logged.

@@ -1,4 +1,4 @@
-//! Takes a cut: one log index for each shard, all of one instant (docs/adr/0076-point-in-time-restore.md).
+//! Takes a cut: one log index for each shard, all of one instant (docs/adr/0027-backups.md).
 //!
 //! Once all shards are held, each leader ends its hold, and confirms that it was still at the held index and still led.
 //! Nothing is logged.

@@ -1,4 +1,4 @@
-//! Detects a lost leader or quorum (docs/adr/0010-reads-and-elections.md, docs/adr/0039-early-elections.md).
+//! Detects a lost leader or quorum (docs/adr/0004-reads-and-elections.md).
 //!
 //! One timer sends the heartbeats of all groups that a node leads (`heartbeat.rs`). If they stop, openraft holds an
 //! election after its timeout. If the leader's node also refuses connections, a follower polls the other voters, and

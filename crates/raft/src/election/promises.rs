@@ -1,4 +1,4 @@
-//! A voter's promises not to vote, as far as early elections are concerned (docs/adr/0039-early-elections.md).
+//! A voter's promises not to vote, as far as early elections are concerned (docs/adr/0004-reads-and-elections.md).
 //!
 //! openraft keeps them in an ordinary election, unless the candidate is the leader that got the promise. That leader's
 //! lease has ended with its new vote. The votes of an early election bypass openraft's check.

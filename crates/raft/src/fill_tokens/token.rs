@@ -1,4 +1,4 @@
-//! The number that a fill token is. It tells a leader that never saw it when it was issued (docs/adr/0007).
+//! The number that a fill token is. It tells a leader that never saw it when it was issued (docs/adr/0026).
 //!
 //! From the highest bit: a checksum, a serial number, and the low bits of the shard's version at the issue. The checksum
 //! covers the key's hash and the whole version. So it refuses the token of another key, shard or generation.

@@ -1,4 +1,4 @@
-//! Keeps the entries that a backup has yet to store (docs/adr/0076-point-in-time-restore.md).
+//! Keeps the entries that a backup has yet to store (docs/adr/0027-backups.md).
 //!
 //! They raise the log's budget, and with it the bound at which writes wait. So no write waits for a backup.
 

@@ -1,4 +1,4 @@
-//! Notices that the disk holds up openraft (docs/adr/0067-slow-nodes.md).
+//! Notices that the disk holds up openraft (docs/adr/0004-reads-and-elections.md).
 //!
 //! openraft's core awaits the write of a vote or a truncation. Meanwhile it answers no caller, and its metrics go on
 //! naming the leader that the vote replaces.

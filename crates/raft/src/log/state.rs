@@ -139,7 +139,7 @@ impl MemoryLog {
         }
     }
 
-    /// Copies resident entries below `end` to new allocations (docs/adr/0069). Returns the next `end`.
+    /// Copies resident entries below `end` to new allocations (docs/adr/0008). Returns the next `end`.
     /// It goes backwards, so that appends cannot prolong a pass.
     pub(crate) fn relocate(&mut self, end: u64, step: &mut Relocator) -> Option<u64> {
         let end = self.position(end);

@@ -1,4 +1,4 @@
-//! Confirms what an overlay has shown, in the place of a log entry (docs/adr/0075-read-only-transactions.md).
+//! Confirms what an overlay has shown, in the place of a log entry (docs/adr/0014-transactions.md).
 
 use std::sync::Arc;
 

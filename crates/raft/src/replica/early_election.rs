@@ -1,4 +1,4 @@
-//! Elects before the time-out if the leader's node refuses connections (docs/adr/0039-early-elections.md).
+//! Elects before the time-out if the leader's node refuses connections (docs/adr/0004-reads-and-elections.md).
 //!
 //! A refusal only decides when to elect. Leases stay sound if the leader lives, because the candidate and each voter
 //! first stop promising, and then wait for the end of what they have promised.

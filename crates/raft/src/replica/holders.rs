@@ -1,4 +1,4 @@
-//! Counts the voters that hold a committed entry, for `WAIT` and `WAITAOF` (docs/adr/0061-wait.md).
+//! Counts the voters that hold a committed entry, for `WAIT` and `WAITAOF` (docs/adr/0022-clients-wait.md).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Streams a replica's applied entries to a backup (docs/adr/0076-point-in-time-restore.md).
+//! Streams a replica's applied entries to a backup (docs/adr/0027-backups.md).
 
 use std::time::Duration;
 

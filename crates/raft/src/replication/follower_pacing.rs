@@ -1,4 +1,4 @@
-//! Paces the appends to followers that the majority does not need (docs/adr/0009).
+//! Paces the appends to followers that the majority does not need (docs/adr/0003).
 //!
 //! An append costs both nodes about the same however many entries it carries. This module decides only when a follower
 //! gets its entries, never what is committed.

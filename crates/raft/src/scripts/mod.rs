@@ -1,4 +1,4 @@
-//! Runs the scripts of a shard's leader (docs/adr/0019-scripts.md). `raftcache_core::shard::machine::scripts` has their
+//! Runs the scripts of a shard's leader (docs/adr/0013-scripts.md). `raftcache_core::shard::machine::scripts` has their
 //! rules.
 //!
 //! The batcher hands the scripts of one log entry to the group's script thread (`runner.rs`). The node supplies the

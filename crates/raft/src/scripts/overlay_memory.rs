@@ -1,4 +1,4 @@
-//! The memory of a node for the overlays of requests that exceed an ordinary entry (docs/adr/0051-request-memory.md).
+//! The memory of a node for the overlays of requests that exceed an ordinary entry (docs/adr/0021-request-memory.md).
 //!
 //! The shards' scripts and the cross-shard batches share half of a request's limit, and one of them at a time may have the
 //! whole limit besides. So requests that grow together cannot all fail. None waits here, because its shard would wait

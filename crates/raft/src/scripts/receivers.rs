@@ -1,4 +1,4 @@
-//! What `PUBLISH` returns in a script (docs/adr/0019-scripts.md).
+//! What `PUBLISH` returns in a script (docs/adr/0013-scripts.md).
 //!
 //! A script cannot wait for other nodes at each call. It gets the last known count. Afterwards the leader counts the
 //! receivers of all channels at once, and runs the entry's scripts again if one was told a wrong number.

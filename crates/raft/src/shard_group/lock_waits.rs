@@ -1,4 +1,4 @@
-//! The leader's part in the waits for locks (docs/adr/0029-blocking.md#locks).
+//! The leader's part in the waits for locks (docs/adr/0023-blocking.md#locks).
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;

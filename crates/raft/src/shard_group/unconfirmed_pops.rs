@@ -1,4 +1,4 @@
-//! The leader puts back the pops that no node confirms, holds or knows as delivered (docs/adr/0068-unconfirmed-pops.md).
+//! The leader puts back the pops that no node confirms, holds or knows as delivered (docs/adr/0023-blocking.md).
 //!
 //! It counts its own checks within one term. So neither its own pause nor an election uses up the time of a living node.
 

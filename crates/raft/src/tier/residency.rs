@@ -1,5 +1,5 @@
 //! Keeps a node's values in memory within one budget: spills to the value log, promotes, and makes writers wait
-//! (docs/adr/0034-disk-tier.md). It takes no machine's lock.
+//! (docs/adr/0008-memory-layout.md). It takes no machine's lock.
 //!
 //! | memory over budget | slow disk | full or failing disk |
 //! | --- | --- | --- |

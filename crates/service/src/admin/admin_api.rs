@@ -113,7 +113,7 @@ pub trait Admin: Execute {
     ) -> Result<ControllerContents, Error>;
 
     /// Makes all future versions higher than `above`, and than those of its cluster and of earlier restores, within the
-    /// limits of docs/operate/restore.md. Returns the new lower bound.
+    /// limits of docs/operate/backup.md#restore-a-backup. Returns the new lower bound.
     async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error>;
 
     /// Writes exported entries as they were, each only if its key is absent.

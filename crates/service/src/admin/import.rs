@@ -1,5 +1,5 @@
 //! Writes exported entries into the cluster as they were, by default each only if its key is absent. `backup restore` and
-//! `shard recover` both end here (docs/adr/0015-backups.md).
+//! `shard recover` both end here (docs/adr/0027-backups.md).
 //!
 //! The entries take the write path of clients, but the node's `cache.default_ttl` and `limits` do not apply: a cluster can
 //! hold a key without expiry (`PERSIST`), with an expiry beyond `limits.ttl_max` (`EXAT`), or with a value above

@@ -1,4 +1,4 @@
-//! The queue in which Redis connections wait before they read and plan a batch (INV-10, docs/adr/0065-clients-wait.md).
+//! The queue in which Redis connections wait before they read and plan a batch (INV-10, docs/adr/0022-clients-wait.md).
 //!
 //! A *window* bounds the cost of the batches in flight. It shrinks while they are slow, and grows while they are quick and
 //! others wait. Short batches have their own window, so that they do not wait behind bulk loaders.

@@ -1,4 +1,4 @@
-//! Every limit by rate, decided by `governor` (docs/adr/0027).
+//! Every limit by rate, decided by `governor` (docs/adr/0022).
 //!
 //! The caller keeps the state: the time until which a rate is used up. So it can check several rates before it charges any.
 

@@ -1,4 +1,4 @@
-//! Refuses clients' requests above a rate, or while the process uses too much CPU (docs/adr/0027).
+//! Refuses clients' requests above a rate, or while the process uses too much CPU (docs/adr/0022).
 //!
 //! Only the front ends' data path calls it. So Raft, forwarded operations, probes and orders are never shed.
 //!

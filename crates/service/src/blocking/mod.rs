@@ -1,4 +1,4 @@
-//! Blocking commands, for all protocols (docs/adr/0029-blocking.md).
+//! Blocking commands, for all protocols (docs/adr/0023-blocking.md).
 //!
 //! A blocked client waits at its own node, and the leaders of its keys tell that node when to send an ordinary pop. Waits
 //! are not replicated. Only the log decides who gets an element, so a lost or wrong wake-up costs only time. [`Waiters`]

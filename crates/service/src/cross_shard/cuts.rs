@@ -1,4 +1,4 @@
-//! The cuts of backups that follow the cluster, and the record of a flush (docs/adr/0076-point-in-time-restore.md).
+//! The cuts of backups that follow the cluster, and the record of a flush (docs/adr/0027-backups.md).
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};

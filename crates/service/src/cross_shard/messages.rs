@@ -1,5 +1,5 @@
 //! The messages of a batch's scripts. They leave at the decision, while their slots are still locked, and so in the order
-//! of the writes (docs/adr/0030-pubsub.md).
+//! of the writes (docs/adr/0024-pubsub.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

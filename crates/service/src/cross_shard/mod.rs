@@ -1,4 +1,4 @@
-//! The coordinator of requests over several shards (INV-9, docs/adr/0038-cross-shard.md).
+//! The coordinator of requests over several shards (INV-9, docs/adr/0019-cross-shard.md).
 //!
 //! The [`Coordinator`] pauses the writes of the shards, runs a batch of requests, and commits their effects in two log
 //! rounds. It stores nothing: the votes in the shards' logs decide. So two coordinators at once are slow but safe.
@@ -41,7 +41,7 @@
 //!   never aborts a batch: the outcome of its requests is `Unknown`.
 //! - **The coordinator is silent.** A prepared leader collects the votes and finishes (`raft/cross_shard/recovery.rs`).
 //! - **A batch stays undecided.** Once it is overdue, its shards grant holds beside it and report its locks. Only the
-//!   requests for those slots are refused and retried (`batch.rs`, docs/adr/0058-overdue-batches.md).
+//!   requests for those slots are refused and retried (`batch.rs`, docs/adr/0019-cross-shard.md).
 //! - **A shard loses its majority.** The batch commits if a surviving shard has committed, and aborts once all survivors
 //!   have recorded the loss. A retry whose remembered reply may be lost is `Unknown`, and does not run again (`losses.rs`).
 

@@ -1,5 +1,5 @@
 //! Sends the large value of a `RENAME` or `COPY` to its target shard, while no shard is held
-//! (docs/adr/0057-value-transfers.md). The request waits outside the queue, and then runs again.
+//! (docs/adr/0015-large-requests.md). The request waits outside the queue, and then runs again.
 //!
 //! 1. **Lend.** Each replica of the source keeps a clone of the tree. That is not replicated state.
 //! 2. **Receive.** The target logs the clone's pages beside its keyspace. A replica whose node has the clone takes it,

@@ -1,4 +1,4 @@
-//! Ends a batch that changes nothing without a log entry (docs/adr/0075-read-only-transactions.md).
+//! Ends a batch that changes nothing without a log entry (docs/adr/0014-transactions.md).
 //!
 //! All holds were granted before the run ended, and each leader confirms afterwards that its hold and its term still last.
 //! So the overlays have shown the latest state of all shards at one instant (INV-9).

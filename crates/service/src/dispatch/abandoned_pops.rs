@@ -1,10 +1,10 @@
-//! Takes back the pops whose replies reach nobody (docs/adr/0029-blocking.md).
+//! Takes back the pops whose replies reach nobody (docs/adr/0023-blocking.md).
 //!
 //! A pop is abandoned if its client leaves, or is told `Unknown` and has no request id to retry with. The node then sends
 //! `PutBack` in the background. It keeps the pop's request id in use meanwhile, so the shard keeps the reply.
 //!
 //! Under `pop-delivery at-least-once` the node also confirms each delivered pop, and the shard takes back the others if
-//! the node dies (docs/adr/0068-unconfirmed-pops.md). From level 6 on, such a pop is also in the node's ledger.
+//! the node dies (docs/adr/0023-blocking.md). From level 6 on, such a pop is also in the node's ledger.
 //!
 //! Elements are lost in these cases:
 //!

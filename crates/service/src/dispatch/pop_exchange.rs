@@ -1,4 +1,4 @@
-//! The frames by which nodes keep a recorded pop from being delivered twice (docs/adr/0068-unconfirmed-pops.md).
+//! The frames by which nodes keep a recorded pop from being delivered twice (docs/adr/0023-blocking.md).
 //!
 //! - **Notice.** Once a socket has taken the reply, the node tells a peer. The confirmation in the log comes later.
 //! - **Inquiry.** Before a leader puts a pop back, it asks all nodes whether one holds it, or knows it as delivered.

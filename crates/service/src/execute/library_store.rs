@@ -1,4 +1,4 @@
-//! Reads and changes the libraries of functions (docs/adr/0019-scripts.md), and finds a busy function.
+//! Reads and changes the libraries of functions (docs/adr/0013-scripts.md), and finds a busy function.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Serves the change feed to the watches of this node (docs/adr/0031-change-feed.md).
+//! Serves the change feed to the watches of this node (docs/adr/0025-change-feed.md).
 //!
 //! Each [`FeedWatch`] drives its own pure reader, which decides what the client sees. One `tail` task per watched shard
 //! reads new records once, and queues them for the watches that they match (`tail_state`). So a watch of other keys is

@@ -1,4 +1,4 @@
-//! The link between a follower cluster and its source (docs/adr/0032-follower.md).
+//! The link between a follower cluster and its source (docs/adr/0025-change-feed.md).
 //!
 //! `feeders` runs a `feeder` for each shard that this node leads. A feeder reaches a node of the source through a
 //! `dialer`, and reads that node's `source_stream` from a `source_connection`.

@@ -1,4 +1,4 @@
-//! Finds the cluster's hot keys. See docs/operate/hot-keys.md.
+//! Finds the cluster's hot keys. See docs/operate/shed-load.md#find-hot-keys.
 //!
 //! The node that holds a client's connection samples its operations (`sampling`) into sketches (`sketch`). Once a
 //! second, each node sums up its last seconds (`load_report`), adds the reports of its peers, and updates its list

@@ -6,7 +6,7 @@ use raftcache_base::metrics::{Section, WithZeros as _};
 
 metric_set! {
     pub struct BalanceMetrics(r) {
-        /// This node has [automatic shards](../operate/auto-shards.md), and the cluster can split.
+        /// This node has [automatic shards](../operate/nodes.md#let-shards-split-automatically), and the cluster can split.
         #[metric(Section::Cluster, "0 or 1")]
         pub auto_shards: IntGauge = r.gauge("auto_shards", "1 if shards split automatically");
         /// Automatic splits that this node ordered as the controller's leader: for `memory`, `size` or `load`.
@@ -19,7 +19,7 @@ metric_set! {
         /// Requests of this node's clients that went to the coordinator. A transaction is one request.
         #[metric(Section::Requests, "requests")]
         pub coordinated_requests: IntCounter = r.counter("coordinated_requests_total", "Requests sent to the coordinator");
-        /// The writes that those requests count for when [slots gather](../operate/auto-shards.md#when-slots-gather): two for each
+        /// The writes that those requests count for when [slots gather](../operate/nodes.md#when-slots-gather): two for each
         /// shard of a request, and at least one for each step.
         #[metric(Section::Requests, "operations")]
         pub coordinated_writes: IntCounter = r.counter("coordinated_writes_total", "Writes caused by requests over shards");

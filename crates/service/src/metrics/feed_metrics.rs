@@ -7,7 +7,7 @@ use raftcache_core::feed::ResyncReason;
 
 metric_set! {
     pub struct FeedMetrics(r) {
-        /// Open [watches](../guide/watch.md), as `feed.watchers_max` counts them.
+        /// Open [watches](../guide/pubsub.md#watch-keys), as `feed.watchers_max` counts them.
         #[metric(Section::Connections, "watches")]
         pub watchers: IntGauge = r.gauge("watchers", "Open watches");
         /// Changes and listed keys, once for each watch that read them.

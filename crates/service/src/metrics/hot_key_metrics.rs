@@ -6,7 +6,7 @@ use raftcache_base::metrics::{Section, WithZeros as _};
 
 metric_set! {
     pub struct HotKeyMetrics(r) {
-        /// Keys listed as [hot](../operate/hot-keys.md) for `read` or `write`. Each node reports the whole cluster, so
+        /// Keys listed as [hot](../operate/shed-load.md#find-hot-keys) for `read` or `write`. Each node reports the whole cluster, so
         /// aggregate this and the `raftcache_hot_key_` gauges with `max`.
         #[metric(Section::Requests, "keys")]
         pub keys: IntGaugeVec =

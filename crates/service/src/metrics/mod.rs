@@ -44,14 +44,14 @@ metric_set! {
         #[metric(Section::Requests, "operations")]
         pub client_operations: IntCounterVec =
             r.counters("client_operations_total", "Operations received by this node, each one of a batch counted", &["operation"]);
-        /// Clients that wait in a [blocking command](blocking.md) or for a lock, over all protocols.
+        /// Clients that wait in a [blocking command](../guide/job-queues.md#blocking-commands) or for a lock, over all protocols.
         #[metric(Section::Requests, "clients")]
         pub blocked_clients: IntGauge = r.gauge("blocked_clients", "Clients that wait in a blocking command");
         /// How long calls with a wait have [waited for a lock](../guide/locks.md#wait-for-a-lock). `result` is `acquired`,
         /// `timed_out`, or `abandoned` after an error or if the client left.
         #[metric(Section::Requests, "seconds")]
         pub lock_waits: HistogramVec = r.latencies("lock_wait_seconds", "Waits for locks in seconds", &["result"]);
-        /// Pops whose [client left](blocking.md#a-client-leaves-during-a-pop) or got `UNKNOWN`: `nothing_taken`,
+        /// Pops whose [client left](../guide/job-queues.md#a-client-leaves-during-a-pop) or got `UNKNOWN`: `nothing_taken`,
         /// `put_back`, `key_deleted`, or `failed`, which may have lost elements. The attempt of a waiter for a lock counts as a pop.
         #[metric(Section::Requests, "requests")]
         pub abandoned_pops: IntCounterVec = r.counters("abandoned_pops_total", "Undelivered pops", &["result"]);
@@ -61,7 +61,7 @@ metric_set! {
         /// Operations that the node retried, mostly after a leader change.
         #[metric(Section::Requests, "operations")]
         pub retried: IntCounter = r.counter("retried_requests_total", "Operations retried inside the node");
-        /// Operations on [hot keys](../operate/hot-keys.md#choose-a-strategy): reads that shared an answer (`coalesce`), values
+        /// Operations on [hot keys](../operate/shed-load.md#choose-a-strategy): reads that shared an answer (`coalesce`), values
         /// from a follower's copy (`replicate`), and refusals (`limit`).
         #[metric(Section::Requests, "operations")]
         pub hot_key_mitigations: IntCounterVec =

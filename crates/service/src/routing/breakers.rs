@@ -1,4 +1,4 @@
-//! The states of a node's circuit breakers, and the breakers of its peers (docs/adr/0027).
+//! The states of a node's circuit breakers, and the breakers of its peers (docs/adr/0022).
 //!
 //! The breakers of keys are in `mitigator`, and that of the cluster is in `cluster_breaker`.
 //!

@@ -1,4 +1,4 @@
-//! Which shards are doing long work, on any node (docs/adr/0036-large-requests.md).
+//! Which shards are doing long work, on any node (docs/adr/0015-large-requests.md).
 //!
 //! A caller cannot tell a shard that works for seconds from one that has failed. So a node announces its long work to
 //! all nodes. A wait behind it then extends default deadlines, and counts neither as queue delay nor against a breaker.

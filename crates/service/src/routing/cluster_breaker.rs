@@ -1,4 +1,4 @@
-//! The cluster's circuit breaker (docs/adr/0027). It has no state and no timer: it follows from quorums and connections.
+//! The cluster's circuit breaker (docs/adr/0022). It has no state and no timer: it follows from quorums and connections.
 
 use raftcache_admin_model::{BreakerState, ClusterBreaker};
 use raftcache_core::cluster::table::RoutingTable;

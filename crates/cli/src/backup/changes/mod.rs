@@ -1,5 +1,5 @@
 //! The changes that `backup follow` stores beside a base, and the times that they can restore
-//! (docs/adr/0076-point-in-time-restore.md).
+//! (docs/adr/0027-backups.md).
 //!
 //! `segment` is their format. [`Changes`] finds the cut of a [`RestoreTime`], and `replay` turns it into a backup.
 

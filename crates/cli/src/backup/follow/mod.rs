@@ -1,4 +1,4 @@
-//! `raftcache backup follow`: takes bases, and stores the changes after each (docs/adr/0076-point-in-time-restore.md).
+//! `raftcache backup follow`: takes bases, and stores the changes after each (docs/adr/0027-backups.md).
 //!
 //! This file takes the bases, and `followed_base` says when the next is due. An `archiver` stores the changes of one base:
 //! `cluster_reader` gets them from the nodes, and `segment_writer` writes them. It starts before its base, so that the logs

@@ -1,4 +1,4 @@
-//! Where backups are stored: a directory, or a prefix in an S3 bucket (docs/adr/0048-backups-in-s3.md).
+//! Where backups are stored: a directory, or a prefix in an S3 bucket (docs/adr/0027-backups.md).
 
 mod local;
 mod s3;

@@ -1,4 +1,4 @@
-//! `raftcache import --from-file`: an RDB file, an append-only file, or an append-only directory (ADR 0047).
+//! `raftcache import --from-file`: an RDB file, an append-only file, or an append-only directory (ADR 0028).
 //!
 //! ```text
 //! replay, local_shard   the commands, run in this process on the keys that they name

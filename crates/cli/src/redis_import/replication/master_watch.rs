@@ -1,4 +1,4 @@
-//! Asks a master what it expects of its replicas, and says when the import must not be one of them (ADR 0047).
+//! Asks a master what it expects of its replicas, and says when the import must not be one of them (ADR 0028).
 
 use std::time::Duration;
 

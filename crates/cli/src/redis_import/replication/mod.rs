@@ -1,4 +1,4 @@
-//! `raftcache import --follow`: a replica of each master of the source (docs/guide/live-migration.md, ADR 0047).
+//! `raftcache import --follow`: a replica of each master of the source (docs/guide/live-migration.md, ADR 0028).
 //!
 //! ```text
 //! supervisor, library_mirror       failovers, lag, the end; function libraries

@@ -1,4 +1,4 @@
-//! Stores a master's stream, and acknowledges only what the master cannot do without (ADR 0047).
+//! Stores a master's stream, and acknowledges only what the master cannot do without (ADR 0028).
 //!
 //! Claiming an old version would avoid the acknowledgement of `CLUSTER SETSLOT`. But Valkey then skips the failover at
 //! its shutdown, and cannot send expiring fields.

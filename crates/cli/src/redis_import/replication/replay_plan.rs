@@ -1,4 +1,4 @@
-//! Decides for each write of the source whether it is replayed, or its keys are read again (ADR 0047).
+//! Decides for each write of the source whether it is replayed, or its keys are read again (ADR 0028).
 //!
 //! A followed key is in one of three states. It is *current* if the cluster has its value as of the replayed offset, apart
 //! from expiry. It is *stale* if a write to it could not be replayed. It is *ahead* once it was read again, until the replay

@@ -1,4 +1,4 @@
-//! Starts and stops following, and promotes a follower cluster (docs/adr/0032-follower.md).
+//! Starts and stops following, and promotes a follower cluster (docs/adr/0025-change-feed.md).
 
 use serde::{Deserialize, Serialize};
 

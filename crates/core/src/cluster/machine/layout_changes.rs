@@ -1,5 +1,5 @@
-//! The changes of the slots that no operator orders: splits from level 3 on (docs/adr/0040-automatic-shards.md), and
-//! gathering and spreading from level 4 on (docs/adr/0055-gathered-slots.md).
+//! The changes of the slots that no operator orders: splits from level 3 on (docs/adr/0016-shards.md), and
+//! gathering and spreading from level 4 on (docs/adr/0016-shards.md).
 //!
 //! The controller's leader orders the changes that depend on load. Those that must precede another change of the cluster
 //! happen here, in the entry of that change.

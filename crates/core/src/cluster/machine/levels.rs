@@ -1,4 +1,4 @@
-//! Raising the cluster's level (docs/adr/0018-levels.md).
+//! Raising the cluster's level (docs/adr/0011-levels.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Changes the libraries of functions, and decides which code a shard may run (docs/adr/0019-scripts.md).
+//! Changes the libraries of functions, and decides which code a shard may run (docs/adr/0013-scripts.md).
 //!
 //! 1. The controller logs a change, by compare-and-set on the epoch of all libraries.
 //! 2. Each shard logs `SetEviction`, which has the epoch of its leader's table, and reports that. From this entry on,

@@ -2,7 +2,7 @@
 //!
 //! `RoutingTable::target` has the desired owner of each slot. The leader of a shard with slots to give migrates them,
 //! one migration at a time. The controller's log commits or aborts each migration, and that decision is final
-//! (docs/adr/0014-slot-migration.md).
+//! (docs/adr/0017-slot-migration.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@
 //! replicas. A nearly full shard gets more if others can spare it. The controller sets the desired quota; the limit in
 //! force is the one in the group's log, which its leader changes (`types::SetLimit`). A reduction frees memory only
 //! once the leader has confirmed it, so the quotas on a node never exceed its budget, except while replicas move.
-//! `cluster::quota_policy` has the leader's side (docs/adr/0016-quotas.md).
+//! `cluster::quota_policy` has the leader's side (docs/adr/0020-quotas.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! The Redis protocol (RESP), without IO.
 //!
-//! [`parse`] reads requests, [`encode`] writes replies. docs/adr/0011 explains why the parser is not a dependency.
+//! [`parse`] reads requests, [`encode`] writes replies. docs/adr/0012 explains why the parser is not a dependency.
 
 pub mod encode;
 mod line;

@@ -1,4 +1,4 @@
-//! Copies live blocks of memory to new allocations, in steps (docs/adr/0069). No content changes.
+//! Copies live blocks of memory to new allocations, in steps (docs/adr/0008). No content changes.
 //!
 //! A shared block stays, because its other owners would keep it beside the copy.
 

@@ -39,7 +39,7 @@ causes! {
 pub(super) const ROWS: &[Row] = &[
     Row::write("bf.reserve", -4, 740, Level::FOUR, reserve).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
         .about(GROUP, "Create an empty Bloom filter").effect(Writes).cause(Cause::BF_RESERVE).proof(ChangeProof::Status)
-        .note("Checks the [full size](bloom.md#memory), but takes the memory as items arrive. Refuses unknown options."),
+        .note("Checks the [full size](modules.md#memory-of-a-filter), but takes the memory as items arrive. Refuses unknown options."),
     Row::write("bf.add", 3, 741, Level::FOUR, add).flags(&["write", "denyoom"]).key(&[INSERT])
         .about(GROUP, "Add an item to a Bloom filter").effect(Writes).cause(Cause::BF_ADD)
         .grows_by(usual_growth).proof(ChangeProof::Positive),
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Row] = &[
         .about(GROUP, "Return the next chunk of a Bloom filter").note("A chunk has at most 512 KiB."),
     Row::write("bf.loadchunk", 4, 749, Level::FOUR, loadchunk).flags(&["write", "denyoom"]).key(&[UPDATE])
         .about(GROUP, "Restore a chunk of a Bloom filter").effect(Writes).cause(Cause::BF_LOADCHUNK)
-        .note("Takes the chunks [in order](bloom.md#copy-a-filter), and clears no bit. The filter is unusable until the last one."),
+        .note("Takes the chunks [in order](modules.md#copy-a-filter), and clears no bit. The filter is unusable until the last one."),
 ];
 
 /// Each hash of an item may add a block. This covers an error rate of 0.00001 in a command of 600 items, and the default

@@ -81,7 +81,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("hgetdel", -5, 116, Level::THREE, hgetdel).flags(&["write", "fast"]).key(&[POP])
         .about("hash", "Get fields of a hash and remove them")
         .effect(Pops).cause(Cause::HDEL)
-        .note("As in Redis 8.0. The fields are not [put back](blocking.md#a-client-leaves-during-a-pop) if the \
+        .note("As in Redis 8.0. The fields are not [put back](../guide/job-queues.md#a-client-leaves-during-a-pop) if the \
             client leaves."),
 ];
 

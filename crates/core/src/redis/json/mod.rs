@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Row] = &[
         .flags(&["write", "denyoom"]).key(&[READ_UPDATE])
         .about("json", "Store a JSON document, or values in it")
         .effect(Writes).cause(Cause::JSON_SET).proof(ChangeProof::Status)
-        .note("All JSON commands follow Redis 8, with [these differences](json.md#differences-from-redis)."),
+        .note("All JSON commands follow Redis 8, with [these differences](modules.md#differences-from-redisjson)."),
     Row::write("json.mset", -4, 701, Level::FOUR, mset::mset).flags(&["write", "denyoom"]).keys(1, -1, 3, &[READ_UPDATE])
         .about("json", "Store values in several JSON documents")
         .effect(Writes).cause(Cause::JSON_MSET).key_batches(mset::mset_by_keys),
@@ -96,7 +96,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("json.arrpop", -2, 713, Level::FOUR, arrays::arrpop).flags(&["write"]).key(&[POP])
         .about("json", "Remove and return an element of JSON arrays")
         .effect(Prunes).cause(Cause::JSON_ARRPOP)
-        .note("The element is not [put back](blocking.md#a-client-leaves-during-a-pop) if the client leaves."),
+        .note("The element is not [put back](../guide/job-queues.md#a-client-leaves-during-a-pop) if the client leaves."),
     Row::write("json.arrtrim", 5, 714, Level::FOUR, arrays::arrtrim).flags(&["write"]).key(&[POP])
         .about("json", "Keep only a range of JSON arrays")
         .effect(Prunes).cause(Cause::JSON_ARRTRIM).proof(ChangeProof::Integer),

@@ -1,4 +1,4 @@
-//! `DUMP` and `RESTORE` (ADR 0045).
+//! `DUMP` and `RESTORE` (ADR 0028).
 //!
 //! With `limits.value_max` at 128 MiB, a payload may expand to 512 MiB and 32 million elements. A higher limit raises
 //! both in proportion. A restored string is not compressed. After `DUMP`, a consumer's `inactive` time equals its

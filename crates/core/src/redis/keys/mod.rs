@@ -80,13 +80,13 @@ const MEMORY: &[Row] = &[
     Row::server("memory|malloc-stats", 2, Memory).about("server", "Return the allocator's statistics")
         .note("The JSON of mimalloc."),
     Row::server("memory|purge", 2, Memory).about("server", "Return free memory to the system")
-        .note("Also [defragments](../operate/deploy.md#fragmentation) the node, and waits up to 30 s for that."),
+        .note("Also [defragments](../operate/memory.md#fragmentation) the node, and waits up to 30 s for that."),
     Row::server("memory|stats", 2, Memory).about("server", "Return figures on this node's memory")
         .note("Has the totals of the process and of all replicas on this node."),
     Row::typed("memory|usage", -3, memory).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
         .about("server", "Estimate the memory usage of a key")
         .note("Returns the logical bytes that the key and value count against the shard's limit, after \
-            [compression](../operate/compression.md)."),
+            [compression](../operate/memory.md#compress-values)."),
 ];
 
 #[rustfmt::skip]

@@ -1,4 +1,4 @@
-//! `SWAPDB`. It runs as a script does, in a batch over all shards (docs/adr/0044-swapdb.md).
+//! `SWAPDB`. It runs as a script does, in a batch over all shards (docs/adr/0019-cross-shard.md).
 
 use bytes::Bytes;
 

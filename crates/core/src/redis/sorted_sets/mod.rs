@@ -53,19 +53,19 @@ pub(super) const ROWS: &[Row] = &[
         .about(GROUP, "Pop members from the first sorted set that has any, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
         .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::SortedSet, ["min", "max"]))
-        .note("Can [wait](blocking.md) on keys of several shards."),
+        .note("Can [wait](../guide/job-queues.md#blocking-commands) on keys of several shards."),
     Row::write("bzpopmax", -3, 401, Level::TWO, |db, keys, args| pop_blocking(db, keys, args, Descending))
         .flags(&["write", "blocking", "fast"]).keys(1, -2, 1, &[POP])
         .about(GROUP, "Pop the member with the highest score, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
         .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet))
-        .note("Can [wait](blocking.md) on keys of several shards."),
+        .note("Can [wait](../guide/job-queues.md#blocking-commands) on keys of several shards."),
     Row::write("bzpopmin", -3, 402, Level::TWO, |db, keys, args| pop_blocking(db, keys, args, Ascending))
         .flags(&["write", "blocking", "fast"]).keys(1, -2, 1, &[POP])
         .about(GROUP, "Pop the member with the lowest score, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
         .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet))
-        .note("Can [wait](blocking.md) on keys of several shards."),
+        .note("Can [wait](../guide/job-queues.md#blocking-commands) on keys of several shards."),
     Row::write("zadd", -4, 403, Level::TWO, |db, keys, args| add(db, keys, args, false))
         .flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
         .about(GROUP, "Add members, or change their scores").bounded(Level::FOUR)

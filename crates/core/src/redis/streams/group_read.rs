@@ -39,7 +39,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .effect(CallEffect::Delivers).cause(Cause::GROUP_PROGRESS).if_abandoned(Cancel)
         .blocking(blocking_read).key_calls(read_each_stream).level_of_options(StreamRead::level)
         .note("See [consumer groups](../guide/job-queues.md#use-consumer-groups) and \
-            [blocking commands](blocking.md#consumer-groups). With `CLAIM`, entries that were \
+            [blocking commands](../guide/job-queues.md#use-consumer-groups). With `CLAIM`, entries that were \
             delivered or released in one millisecond come in the order of their ids."),
 ];
 

@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Row] = &[
         .stream_keys(&[READ]).keys_error(read_keys_error)
         .about("stream", "Get the entries after an id from several streams, or wait for one")
         .blocking(blocking_read).level_of_options(level_of_read)
-        .note("See [blocking commands](blocking.md)."),
+        .note("See [blocking commands](../guide/job-queues.md#blocking-commands)."),
     Row::read("xrevrange", -4, 505, Level::TWO, |view, keys, args| range(view, keys, args, true))
         .flags(&["readonly"]).key(&[READ])
         .about("stream", "Get the entries in a range of ids, newest first"),

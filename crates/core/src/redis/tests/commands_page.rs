@@ -9,7 +9,7 @@ use crate::types::Level;
 const INTRODUCTION: &str = "# Redis commands
 
 Each command takes the options of Redis 7.4 and returns the bytes of Redis 7.0, except for the differences below and
-[those of all commands](redis.md#differences-for-all-commands). [JSON](json.md) and [Bloom filters](bloom.md) follow Redis 8.
+[those of all commands](redis.md#differences-for-all-commands). [JSON](modules.md#store-a-json-document) and [Bloom filters](modules.md#use-a-bloom-filter) follow Redis 8.
 
 The keys of a command may belong to any shards. Only a cluster client needs one slot, and otherwise gets `CROSSSLOT`.
 *Atomic by setting* means over all shards, or within each shard if [`resp.cross_shard`](configuration.md#resp) is `per-shard`.

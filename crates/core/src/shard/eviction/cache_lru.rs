@@ -1,4 +1,4 @@
-//! The victims of `volatile-cache-lru` (docs/adr/0079-kept-keys.md).
+//! The victims of `volatile-cache-lru` (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! Cache entries are in queue 0, and kept keys in a queue of their own. An integer that reaches the cold end waits in a
 //! third queue until later integers push it out: it is often a counter that a plain `SET` has begun, and it takes little room.

@@ -1,5 +1,5 @@
 //! The queues that all policies share: doubly linked lists through the entries. A hash table would cost two more
-//! cache misses per promotion (docs/adr/0004).
+//! cache misses per promotion (docs/adr/0007).
 
 use crate::shard::keyspace::slab::EntryId;
 

@@ -1,5 +1,5 @@
 //! A shard of a follower cluster: its replicated state, and the updates that its feeder logs
-//! (docs/adr/0032-follower.md). `machine` applies them.
+//! (docs/adr/0025-change-feed.md). `machine` applies them.
 
 mod copy_state;
 mod update_packer;

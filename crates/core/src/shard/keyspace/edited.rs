@@ -1,4 +1,4 @@
-//! Strings of up to 1 MiB that an edit has written, from level 5 on (docs/adr/0070-edited-strings.md).
+//! Strings of up to 1 MiB that an edit has written, from level 5 on (docs/adr/0009-values.md).
 //!
 //! Such an entry is hashed in chunks, and its clones share the chunks. Nothing else is replicated: limits, the tier, the
 //! feed and all transfers treat it as a flat string. A value that comes back from the tier is flat until its next edit.

@@ -1,4 +1,4 @@
-//! When each cache entry was last used, in two bytes. Local to a replica (docs/adr/0060-idle-times.md).
+//! When each cache entry was last used, in two bytes. Local to a replica (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! The clock counts ticks that are at least a second apart. A *fine* stamp holds the low bits of a tick. Before those
 //! repeat, a sweep rounds it up to a *coarse* stamp. A late tick or a missed sweep only shortens an idle time.

@@ -1,4 +1,4 @@
-//! The cache entries of a group: packed records in a slab, and two indexes of their ids (docs/adr/0024).
+//! The cache entries of a group: packed records in a slab, and two indexes of their ids (docs/adr/0008).
 //!
 //! Ids are local to a replica: nothing that is replicated depends on them. The first index hashes by the 4-byte key
 //! hash that touches carry, so a touch finds its keys by one probe.

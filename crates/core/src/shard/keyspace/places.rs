@@ -1,5 +1,5 @@
 //! The keys in an order that is the same on every replica: by slot, then by the highest bits of the hash. Scans walk
-//! it, and slots find their keys (docs/adr/0008-scan.md).
+//! it, and slots find their keys (docs/adr/0010-listings.md).
 //!
 //! Each database has its own set, so a walk of a small database does not pass over the keys of a large one.
 //!

@@ -1,4 +1,4 @@
-//! Cells of a few sizes, in pages of one size. See docs/adr/0024.
+//! Cells of a few sizes, in pages of one size. See docs/adr/0008.
 //!
 //! A page holds cells of one class. New cells come from the lowest page of their class that has room, and an empty
 //! page goes back to the allocator. When a class has many holes, `next_move` names the cells whose move empties a page.

@@ -1,4 +1,4 @@
-//! Moves a replica's data to new allocations, so that the allocator can free its sparse pages (docs/adr/0069).
+//! Moves a replica's data to new allocations, so that the allocator can free its sparse pages (docs/adr/0008).
 //!
 //! Neither contents nor ids change. So a step may run between any two entries, on one replica alone (INV-3).
 

@@ -1,5 +1,5 @@
 //! Decides when the slots of a migration may be fenced, and what the leader does if writes outrun the transfer
-//! (docs/adr/0014-slot-migration.md).
+//! (docs/adr/0017-slot-migration.md).
 //!
 //! The leader sends all entries once, then those that changed, in rounds. A round that does not shrink the backlog by a
 //! quarter ends the attempt in favour of fewer slots. Where there can be no fewer, writers to the slots are slowed

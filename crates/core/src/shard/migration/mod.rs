@@ -1,4 +1,4 @@
-//! A shard's state while slots migrate (docs/adr/0014-slot-migration.md).
+//! A shard's state while slots migrate (docs/adr/0017-slot-migration.md).
 //!
 //! 1. The source's leader sends all entries of the slots once, and then those that have changed (`outgoing.rs`). It
 //!    sends a large collection in pages, and later as patches (`outgoing_trees.rs`). Large replies go in pieces

@@ -2,7 +2,7 @@
 //!
 //! Ownership is replicated state. It begins with the slots that the controller gave the group (`Genesis` of the
 //! routing table) and changes only by log entries, so every replica answers alike, whatever table its node knows.
-//! Each slot is in one state (docs/adr/0014-slot-migration.md):
+//! Each slot is in one state (docs/adr/0017-slot-migration.md):
 //!
 //! ```text
 //! source   owned -> fenced -> dropping -> absent          after a commit

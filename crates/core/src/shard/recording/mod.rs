@@ -1,4 +1,4 @@
-//! The recording side of the change feed (docs/adr/0031-change-feed.md).
+//! The recording side of the change feed (docs/adr/0025-change-feed.md).
 //!
 //! Only the lease is replicated. It makes all replicas record the same entries, each into a ring of its own.
 

@@ -1,4 +1,4 @@
-//! The pops whose node has not confirmed yet that their replies have left (docs/adr/0068-unconfirmed-pops.md). Their
+//! The pops whose node has not confirmed yet that their replies have left (docs/adr/0023-blocking.md). Their
 //! elements are in the remembered replies.
 
 use std::collections::BTreeMap;

@@ -162,7 +162,7 @@ section! {
         /// in one transaction.
         #[serde(with = "time")]
         default_ttl: Duration = time::ms(0), time::ms(0)..=time::ms(TTL_MS_MAX);
-        /// The codec that [compresses](docs/operate/compression.md) new string values. Allowed: `off`, `lz4`, `zstd`.
+        /// The codec that [compresses](docs/operate/memory.md#compress-values) new string values. Allowed: `off`, `lz4`, `zstd`.
         compression: Codec = Codec::Off;
         /// Shorter values are stored plain.
         #[serde(with = "size")]

@@ -1,5 +1,5 @@
 //! Stampede protection: one caller fills a missing key, while the others wait or get the stale value. See
-//! docs/guide/fills.md and docs/adr/0007.
+//! docs/guide/caching.md#fill-a-missing-key-once and docs/adr/0026.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

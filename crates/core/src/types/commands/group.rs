@@ -35,7 +35,7 @@ pub struct SetEviction {
     pub budget: BudgetShare,
 }
 
-/// How far a shard may exceed its part of the limits, so that a move evicts nothing (docs/adr/0016-quotas.md).
+/// How far a shard may exceed its part of the limits, so that a move evicts nothing (docs/adr/0020-quotas.md).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Overdraft {
     /// Above `SetEviction::entries_max`.

@@ -1,4 +1,4 @@
-//! Which strings are *kept*: the policy `volatile-cache-lru` never evicts them (docs/adr/0079-kept-keys.md).
+//! Which strings are *kept*: the policy `volatile-cache-lru` never evicts them (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! Apply decides by the write itself. It cannot see the script or the transaction that a `Set` came from, so the node
 //! marks such a `Set` first.

@@ -1,4 +1,4 @@
-//! Restores a collection from a backup or from a replica that was set aside (docs/adr/0015-backups.md).
+//! Restores a collection from a backup or from a replica that was set aside (docs/adr/0027-backups.md).
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,4 +1,4 @@
-//! Scripts: the request that travels to the leader, and the result that the leader logs (docs/adr/0019-scripts.md).
+//! Scripts: the request that travels to the leader, and the result that the leader logs (docs/adr/0013-scripts.md).
 
 use std::time::Duration;
 

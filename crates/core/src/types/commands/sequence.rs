@@ -1,4 +1,4 @@
-//! A sequence: the items that a connection has sent together, as one request (docs/adr/0053-sequences.md).
+//! A sequence: the items that a connection has sent together, as one request (docs/adr/0013-scripts.md).
 //!
 //! It travels as a `Transaction` with `item_lengths`. Its reply is a `Reply::Transaction`, with the replies of the steps
 //! that ran and then a [`PrefixEnd`].

@@ -392,7 +392,7 @@ reasons! {
         redis: Exact("WRONGTYPE Operation against a key holding the wrong kind of value"),
     }
 
-    /// The key changed after the fill token was issued, or [may have](docs/guide/fills.md#handle-a-refused-fill). Call `GetOrFill` again.
+    /// The key changed after the fill token was issued, or [may have](docs/guide/caching.md#handle-a-refused-fill). Call `GetOrFill` again.
     #[error("token: is outdated")]
     OutdatedToken => {
         tag: 24, name: "outdated_token", outcome: Rejected, retryable: false,
@@ -534,7 +534,7 @@ reasons! {
         redis: Prefix("READONLY"),
     }
 
-    /// The shard lost its majority, and serves no client until its keys are back. [Recover it](docs/operate/recover.md#recover-a-shard).
+    /// The shard lost its majority, and serves no client until its keys are back. [Recover it](docs/operate/runbook.md#recover-a-shard).
     #[error("{group} lost its majority, and is closed until raftcache shard recover has ended")]
     ShardClosed {
         group: GroupId = GroupId(4),

@@ -1,4 +1,4 @@
-//! A shard's part of the replicated budgets: locks, remembered replies and popped keys (docs/adr/0056-budgets-follow-slots.md).
+//! A shard's part of the replicated budgets: locks, remembered replies and popped keys (docs/adr/0020-quotas.md).
 
 use serde::{Deserialize, Serialize};
 

@@ -341,7 +341,7 @@ pub const CURSOR_TRACKS_MAX: usize = 2 * SHARDS_MAX as usize;
 pub const CURSOR_TEXT_BYTES_MAX: usize = 256 * 1024;
 /// Most alarms that wait to be acknowledged: one of each kind for each shard.
 pub const ALARMS_MAX: usize = 4 * SHARDS_MAX as usize;
-/// Default shards of a cluster: `docs/adr/0013`.
+/// Default shards of a cluster: `docs/adr/0016`.
 pub const SHARDS_DEFAULT: u16 = 6;
 /// Most replicas of the controller.
 pub const CONTROLLER_REPLICAS_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! The replies of steps that undo a transaction in `TransactionMode::AllOrNothing` (docs/adr/0081-atomic-batches.md).
+//! The replies of steps that undo a transaction in `TransactionMode::AllOrNothing` (docs/adr/0014-transactions.md).
 //!
 //! Apply decides by these rules, so they are a format.
 //!

@@ -1,4 +1,4 @@
-//! The calls around the keys of a restore: their capacity, and the saved settings (docs/adr/0049-restores.md).
+//! The calls around the keys of a restore: their capacity, and the saved settings (docs/adr/0027-backups.md).
 
 use std::time::Duration;
 

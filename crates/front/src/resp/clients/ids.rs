@@ -1,4 +1,4 @@
-//! Client ids that are unique in the cluster (docs/adr/0080-clients-of-other-nodes.md).
+//! Client ids that are unique in the cluster (docs/adr/0018-leaders-and-clients.md).
 //!
 //! ```text
 //! 0 (11 bits) | node id modulo 1024 (10 bits) | serial number (43 bits)

@@ -1,4 +1,4 @@
-//! Reaches the clients of other nodes, and serves their requests for this node's (docs/adr/0080-clients-of-other-nodes.md).
+//! Reaches the clients of other nodes, and serves their requests for this node's (docs/adr/0018-leaders-and-clients.md).
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING ... REDIRECT` to a client of another node (docs/adr/0080-clients-of-other-nodes.md).
+//! `CLIENT TRACKING ... REDIRECT` to a client of another node (docs/adr/0018-leaders-and-clients.md).
 //!
 //! The *tracker* redirects to a *proxy*: an unlisted `Client` with the id of the *target*. One link for each node sends the
 //! proxies' invalidations there, and names all targets in a heartbeat. Neither node trusts the other to stay: without

@@ -1,4 +1,4 @@
-//! Finds out whether the client of a long read has gone (docs/adr/0072-idle-clients.md).
+//! Finds out whether the client of a long read has gone (docs/adr/0023-blocking.md).
 //!
 //! A reset proves that. The end of the input does not, but most clients that still want their reply end their input at once.
 //! After a later end, one read of the node runs on as in Redis (INV-10), and the others stop (INV-8).

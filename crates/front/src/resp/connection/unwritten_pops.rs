@@ -1,4 +1,4 @@
-//! The pops of a Redis connection whose replies the socket has not taken yet (docs/adr/0068-unconfirmed-pops.md).
+//! The pops of a Redis connection whose replies the socket has not taken yet (docs/adr/0023-blocking.md).
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Runs a server command as a part of a transaction or a script (docs/adr/0062-nested-server-commands.md). It takes the
+//! Runs a server command as a part of a transaction or a script (docs/adr/0013-scripts.md). It takes the
 //! usual path, in a pipeline of its own whose output is collected.
 
 use std::collections::VecDeque;

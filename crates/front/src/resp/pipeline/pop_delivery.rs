@@ -1,4 +1,4 @@
-//! Watches the socket while a request with pops runs (docs/adr/0029-blocking.md).
+//! Watches the socket while a request with pops runs (docs/adr/0023-blocking.md).
 //!
 //! Telling a half-close, as of `nc -N`, from a close takes 100 ms, which delays the replies of non-blocking pops.
 //! Attempts go on after a close within `HALF_CLOSE_GRACE`, or if the pop is pipelined with other writes to its shard.

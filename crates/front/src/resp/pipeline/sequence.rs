@@ -1,5 +1,5 @@
 //! Sends the scripts and transactions of a pipeline, and the commands between them, together
-//! (docs/adr/0053-sequences.md).
+//! (docs/adr/0013-scripts.md).
 //!
 //! An *item* is a script, a transaction, or the adjacent other commands. `backlog` chooses the items of the next request.
 //! A shard runs a prefix of them, and says what becomes of the next one. One request is in flight at a time.

@@ -61,7 +61,7 @@ pub struct Sentinel {
     master: Mutex<Option<NodeId>>,
     /// Clients may be sent to `master`: by a Sentinel, or by a load balancer that checks this node.
     is_followed: AtomicBool,
-    /// This node is much slower than its peers (docs/adr/0067-slow-nodes.md).
+    /// This node is much slower than its peers (docs/adr/0004-reads-and-elections.md).
     is_slow: AtomicBool,
     pub(super) port: SentinelPortState,
 }

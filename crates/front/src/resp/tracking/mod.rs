@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING`: invalidation messages for the caches of Redis clients (docs/guide/client-caching.md).
+//! `CLIENT TRACKING`: invalidation messages for the caches of Redis clients (docs/guide/caching.md#client-side-caching).
 //!
 //! A connection's [`Tracking`] enters each key into the node's [`TrackingTable`] before the key is read. The change feed
 //! ([`super::change_relay`]) looks changed keys up there, and queues [`super::invalidations`].

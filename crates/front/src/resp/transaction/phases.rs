@@ -1,5 +1,5 @@
 //! Decides which commands of a transaction run before, in and after its commit
-//! (docs/adr/0062-nested-server-commands.md).
+//! (docs/adr/0013-scripts.md).
 
 use bytes::Bytes;
 use raftcache_core::redis::parse::is;

@@ -31,7 +31,7 @@ const COMMON: [&str; 13] = [
 
 const INTRODUCTION: &str = "# Configuration
 
-This page lists every setting. [Configure a node](../operate/configure.md) explains how to set one in a file, a variable
+This page lists every setting. [Configure a node](../operate/deploy.md#configure-a-node) explains how to set one in a file, a variable
 or a flag of `raftcache serve`, and how to write its value.
 
 ## Common settings

@@ -1,4 +1,4 @@
-//! A node renews the places of its waiters, with one frame and one read for each shard (docs/adr/0072-idle-clients.md).
+//! A node renews the places of its waiters, with one frame and one read for each shard (docs/adr/0023-blocking.md).
 //!
 //! A waiter *rests* once a check has found its keys empty. It then sleeps until a notice or its timeout. If a renewal fails, or
 //! finds anything unusual, the waiter checks for itself again.

@@ -1,4 +1,4 @@
-//! Keeps a write that its client has given up from running late (INV-4, docs/adr/0066-abandoned-writes.md).
+//! Keeps a write that its client has given up from running late (INV-4, docs/adr/0022-clients-wait.md).
 //!
 //! After an interruption of this node or an outage of the shard, the write pauses before its next attempt. Meanwhile its front
 //! end reads the socket. gRPC and HTTP then drop the request of a caller that has left, and Redis marks the connection.

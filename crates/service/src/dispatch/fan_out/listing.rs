@@ -1,4 +1,4 @@
-//! Counts or lists the keys of all shards, at one point in time (INV-9, docs/adr/0078-listings.md).
+//! Counts or lists the keys of all shards, at one point in time (INV-9, docs/adr/0010-listings.md).
 //!
 //! A result stands if no shard has applied an entry since a baseline (`baseline_reads`). Otherwise the coordinator holds all
 //! shards, and runs the command as it does in a transaction.

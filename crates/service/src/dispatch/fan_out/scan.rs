@@ -1,4 +1,4 @@
-//! One page of a scan over all shards, in one round. See docs/adr/0008.
+//! One page of a scan over all shards, in one round. See docs/adr/0010.
 //!
 //! Each shard owns many ranges of slots. Dense keys fill a page from one range, and sparse keys from the ranges of all
 //! shards. So the node estimates from each page where the next will end, and asks only the owners up to that slot.

@@ -1,4 +1,4 @@
-//! Keeps large reads out of the logged reply of a transaction that writes (docs/adr/0075-read-only-transactions.md).
+//! Keeps large reads out of the logged reply of a transaction that writes (docs/adr/0014-transactions.md).
 //!
 //! The node reads them first, and sends the other steps with a watch on each key that it has read. Versions only grow. So if
 //! the watches hold, the answers are those of the commit's point in time (INV-9). They stay at this node, which alone retries

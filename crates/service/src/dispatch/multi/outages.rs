@@ -1,7 +1,7 @@
 //! Keeps a shard that is silent, closed or locked from failing the other commands of an ordered pipeline.
 //!
 //! The node asks each shard for a read of the pipeline's slots. The commands of the shards that refuse it fail, and the
-//! others run together, in their order (docs/adr/0077-ordered-pipelines.md).
+//! others run together, in their order (docs/adr/0014-transactions.md).
 //!
 //! Sent one run at a time instead, a thousand commands would take hundreds of commits.
 

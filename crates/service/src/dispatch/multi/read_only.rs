@@ -1,5 +1,5 @@
 //! Runs a transaction that only reads as `MGET` runs: at one point in time, and without a log entry
-//! (docs/adr/0075-read-only-transactions.md).
+//! (docs/adr/0014-transactions.md).
 //!
 //! Only leaders answer, whatever the connection allows for other reads. Under a lease, it trusts the clocks as other
 //! reads do. Its limit on work applies to each command instead of their sum, because other requests run between the

@@ -1,4 +1,4 @@
-//! Shares an overloaded cluster between Redis clients and the others (docs/adr/0065-clients-wait.md).
+//! Shares an overloaded cluster between Redis clients and the others (docs/adr/0022-clients-wait.md).
 //!
 //! A queue serves each caller in proportion to its operations in flight. So thousands of gRPC callers would leave nothing to
 //! a Redis client with one, and bulk loaders nothing to a few gRPC callers. Therefore time is divided into *turns*, which

@@ -1,4 +1,4 @@
-//! The growth of JSON documents and Bloom filters, which the arguments of a call do not bound (docs/adr/0016-quotas.md).
+//! The growth of JSON documents and Bloom filters, which the arguments of a call do not bound (docs/adr/0020-quotas.md).
 //!
 //! In an ordinary entry a call may add its `expected_growth`, so quotas can rely on that. A call that adds more gets
 //! `NeedsLong` before it writes. The leader then measures it on a copy of its keys, and asks for that quota. In the long

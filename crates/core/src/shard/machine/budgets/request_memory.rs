@@ -1,4 +1,4 @@
-//! One limit on what a request allocates, over all its steps and shards (INV-8, docs/adr/0051-request-memory.md).
+//! One limit on what a request allocates, over all its steps and shards (INV-8, docs/adr/0021-request-memory.md).
 //!
 //! A step is charged before it allocates: for padding, copies and computed results. Its arguments have their own limit.
 //! A deleted value gives nothing back, because trees are dropped only after their log entry. The scratch memory of a call

@@ -1,4 +1,4 @@
-//! Decides which strings are kept, and how much room the kept keys need (docs/adr/0079-kept-keys.md).
+//! Decides which strings are kept, and how much room the kept keys need (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! From level 6 on, the flag is set under every policy. So `volatile-cache-lru` protects a key from its first entry on.
 //!

@@ -1,4 +1,4 @@
-//! Lets a shard keep the keys that a move leaves above its part of a limit (docs/adr/0016-quotas.md).
+//! Lets a shard keep the keys that a move leaves above its part of a limit (docs/adr/0020-quotas.md).
 //!
 //! Apply computes the overdraft, because only apply knows the keys that a command meets. The leader lowers it when the
 //! whole cache exceeds the limit.

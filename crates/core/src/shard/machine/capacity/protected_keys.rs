@@ -1,4 +1,4 @@
-//! Refuses a write that does not fit beside the keys that the policy protects (docs/adr/0025).
+//! Refuses a write that does not fit beside the keys that the policy protects (docs/adr/0007).
 //!
 //! A request is refused as a whole, and only if it makes its keys larger or more. Near the limit a `trial` decides.
 //!

@@ -1,4 +1,4 @@
-//! `Prepare`, `Inquire` and `Finish`: a shard's part in a cross-shard batch (INV-9, docs/adr/0038-cross-shard.md).
+//! `Prepare`, `Inquire` and `Finish`: a shard's part in a cross-shard batch (INV-9, docs/adr/0019-cross-shard.md).
 
 use std::sync::Arc;
 

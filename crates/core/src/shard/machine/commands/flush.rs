@@ -1,4 +1,4 @@
-//! `Flush`: empties one database or all, in one log entry (docs/adr/0071-flushes-and-watches.md).
+//! `Flush`: empties one database or all, in one log entry (docs/adr/0014-transactions.md).
 //!
 //! It is never split: between two steps, a client could rename a key into the part that is done (INV-4).
 //!

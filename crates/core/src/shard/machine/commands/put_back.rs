@@ -1,5 +1,5 @@
 //! `PutBack`: returns the elements in the remembered reply of a pop to their key, or releases a waiter's lock
-//! (docs/adr/0029-blocking.md).
+//! (docs/adr/0023-blocking.md).
 
 use crate::redis::pops::{finishes_if_abandoned, inverse_of, step_replies};
 use crate::shard::keyspace::NEVER;

@@ -1,4 +1,4 @@
-//! `SetRole`, and what the role of a follower means for other commands (docs/adr/0032-follower.md).
+//! `SetRole`, and what the role of a follower means for other commands (docs/adr/0025-change-feed.md).
 //!
 //! A write may follow any check for keys. So without `--replace-keys`, a shard takes the role only if it is empty at
 //! that entry. If one shard declines, all take writes again.

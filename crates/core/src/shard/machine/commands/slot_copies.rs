@@ -1,4 +1,4 @@
-//! How a follower replaces the keys of a slot with a new listing (docs/adr/0032-follower.md).
+//! How a follower replaces the keys of a slot with a new listing (docs/adr/0025-change-feed.md).
 //!
 //! The sweep removes the keys whose eviction tick predates the listing, so marks need no memory. Reads promote no keys
 //! meanwhile. Ticks do not migrate, so a moved slot starts its sweep again. A sweep is one entry, linear in its keys.

@@ -1,4 +1,4 @@
-//! `Replicate`: applies the source's effects together with their cursor (docs/adr/0032-follower.md).
+//! `Replicate`: applies the source's effects together with their cursor (docs/adr/0025-change-feed.md).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Moves the keys of a swap, a bounded number in each log entry (docs/adr/0044-swapdb.md).
+//! Moves the keys of a swap, a bounded number in each log entry (docs/adr/0019-cross-shard.md).
 //!
 //! Each move is an ordinary write with a new version. So snapshots, migrations, the feed and watchers need no rule for it.
 //!

@@ -1,4 +1,4 @@
-//! `TransferValue`: the source lends a large value, and the target receives it (docs/adr/0057-value-transfers.md).
+//! `TransferValue`: the source lends a large value, and the target receives it (docs/adr/0015-large-requests.md).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Charges a request its net growth over all shards (docs/adr/0016-quotas.md).
+//! Charges a request its net growth over all shards (docs/adr/0020-quotas.md).
 //!
 //! A shard that would evict or refuse gets a credit for the room that the request frees in other shards.
 //!

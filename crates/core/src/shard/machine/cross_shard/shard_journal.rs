@@ -1,4 +1,4 @@
-//! The messages that the passes of one batch have given one overlay, and their answers (docs/adr/0054-bulk-steps.md).
+//! The messages that the passes of one batch have given one overlay, and their answers (docs/adr/0019-cross-shard.md).
 //!
 //! An answer depends only on the held state and on the messages before it. So a pass that repeats those messages may use
 //! the recorded answer, and a new overlay that gets them again reaches the same state.

@@ -1,4 +1,4 @@
-//! Answers the messages of a batch from its journals, or with guesses (docs/adr/0054-bulk-steps.md).
+//! Answers the messages of a batch from its journals, or with guesses (docs/adr/0019-cross-shard.md).
 //!
 //! A pass counts only while it `is_exact`. After an error of this file it is not, and all its further messages fail.
 //!

@@ -1,4 +1,4 @@
-//! What a batch knows of the large values that were sent ahead of it (docs/adr/0057-value-transfers.md).
+//! What a batch knows of the large values that were sent ahead of it (docs/adr/0015-large-requests.md).
 
 use crate::types::Refusal;
 

@@ -1,4 +1,4 @@
-//! Reaps expired hash fields, and decides which reads wait for a tick (docs/adr/0042-field-expiry.md).
+//! Reaps expired hash fields, and decides which reads wait for a tick (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! Commands hide an expired field by log time, so no reply depends on when it is reaped (INV-4).
 //!

@@ -1,4 +1,4 @@
-//! Handles keys and hash fields after their deadline (docs/adr/0004-eviction-and-expiry.md).
+//! Handles keys and hash fields after their deadline (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! Commands hide expired data by log time, and each log entry reaps a bounded amount of it. `fields.rs` reaps hash
 //! fields, and `messages.rs` the messages that streams remember. If a write may need more room than its entry reaps, the

@@ -1,5 +1,5 @@
 //! When lists and sorted sets have expired, so that a blocked client learns that it has missed their elements
-//! (docs/adr/0029-blocking.md). Each replica keeps its own record, and apply never reads it.
+//! (docs/adr/0023-blocking.md). Each replica keeps its own record, and apply never reads it.
 //!
 //! Lock libraries signal a release through a list with a short TTL, and an outage can outlast it. Their waits must end.
 

@@ -1,4 +1,4 @@
-//! Tells a leader when to reap expired keys and fields with ticks (docs/adr/0004-eviction-and-expiry.md).
+//! Tells a leader when to reap expired keys and fields with ticks (docs/adr/0007-eviction-and-expiry.md).
 //!
 //! An entry reaps a bounded amount before its writes. Where that may not suffice, ticks come first, so that no write is
 //! refused and no key is evicted for the room of expired ones. Nothing here is a rule of apply.

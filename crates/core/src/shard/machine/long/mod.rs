@@ -1,4 +1,4 @@
-//! Large requests and long entries, from level 3 on (docs/adr/0036-large-requests.md).
+//! Large requests and long entries, from level 3 on (docs/adr/0015-large-requests.md).
 //!
 //! A request may carry many megabytes, or take seconds to apply. It must neither exhaust a node's memory (INV-8) nor
 //! delay heartbeats. So it reserves memory first, travels in small pieces, and runs outside the async runtime. A *long

@@ -1,4 +1,4 @@
-//! Which budget a request has (docs/adr/0036-large-requests.md).
+//! Which budget a request has (docs/adr/0015-large-requests.md).
 //!
 //! An ordinary entry has the limits of level 2. From level 3 on, a request that exceeds them is refused with `NeedsLong`
 //! before it has any effect. The leader proposes it again in a long entry, which has the shard's request limits.

@@ -1,4 +1,4 @@
-//! The time since a key's last use (docs/adr/0060-idle-times.md). It is not replicated, so apply never reads it (INV-3).
+//! The time since a key's last use (docs/adr/0007-eviction-and-expiry.md). It is not replicated, so apply never reads it (INV-3).
 //!
 //! All idle times of a shard restart if one cross-shard request, or one report of a follower, names 32,768 of its keys.
 //! `OBJECT ENCODING`, `SWAPDB` and the `EXEC` of a watched key count as uses.

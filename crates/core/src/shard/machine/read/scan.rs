@@ -1,4 +1,4 @@
-//! Scans and counts the keys of a group. See docs/adr/0008.
+//! Scans and counts the keys of a group. See docs/adr/0010.
 
 use bytes::Bytes;
 

@@ -1,5 +1,5 @@
 //! A pop under a marked request id is recorded until its node confirms it, or a `PutBack` takes it back
-//! (docs/adr/0068-unconfirmed-pops.md).
+//! (docs/adr/0023-blocking.md).
 
 use crate::shard::machine::Machine;
 use crate::shard::replies::unconfirmed_pops::UnconfirmedPop;

@@ -1,4 +1,4 @@
-//! The leader's side of scripts (docs/adr/0019-scripts.md): it runs the scripts of one entry in order on an overlay,
+//! The leader's side of scripts (docs/adr/0013-scripts.md): it runs the scripts of one entry in order on an overlay,
 //! and replaces each by its result. Nothing here changes replicated state; `scripts::results` does that.
 
 use std::collections::BTreeSet;

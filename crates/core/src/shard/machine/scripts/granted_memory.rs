@@ -1,4 +1,4 @@
-//! Fits the scripts of a request to the memory that their node grants them (docs/adr/0052-node-budgets.md). Only the node
+//! Fits the scripts of a request to the memory that their node grants them (docs/adr/0021-request-memory.md). Only the node
 //! that runs a script decides this, so it is no rule of apply.
 
 use crate::types::commands::{ScriptSettings, StopCause};

@@ -1,4 +1,4 @@
-//! Scripts run once, on the leader, and the log carries their results (docs/adr/0019-scripts.md).
+//! Scripts run once, on the leader, and the log carries their results (docs/adr/0013-scripts.md).
 //!
 //! 1. The leader runs the scripts of one log entry in order, on an overlay of its machine (`batch.rs`).
 //!    `entry_run.rs` keeps or rolls back each one. Of a sequence it runs the first items (`prefix.rs`).

@@ -1,4 +1,4 @@
-//! Runs a prefix of a sequence, at a shard's leader or at the coordinator (docs/adr/0053-sequences.md).
+//! Runs a prefix of a sequence, at a shard's leader or at the coordinator (docs/adr/0013-scripts.md).
 
 use super::host::interruption;
 use crate::testing::mutant::{Safeguard, is_disabled};

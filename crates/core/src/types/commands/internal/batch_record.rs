@@ -1,4 +1,4 @@
-//! The log records of a cross-shard batch (docs/adr/0038-cross-shard.md). Each is answered with the shard's vote.
+//! The log records of a cross-shard batch (docs/adr/0019-cross-shard.md). Each is answered with the shard's vote.
 
 use std::sync::Arc;
 

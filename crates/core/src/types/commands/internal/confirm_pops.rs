@@ -1,4 +1,4 @@
-//! The confirmation that the replies of pops have left their node (docs/adr/0068-unconfirmed-pops.md).
+//! The confirmation that the replies of pops have left their node (docs/adr/0023-blocking.md).
 //!
 //! `Acknowledge` cannot confirm a pop: it waits for 64 KiB, and may get lost in a move. The mark is part of the request
 //! id, so no write grows, and shards need not know the setting.

@@ -1,4 +1,4 @@
-//! The commands of a follower cluster's shards (docs/adr/0032-follower.md). Only nodes propose them.
+//! The commands of a follower cluster's shards (docs/adr/0025-change-feed.md). Only nodes propose them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The steps that migrate slots between groups (docs/adr/0014-slot-migration.md). Each step is a log entry of the
+//! The steps that migrate slots between groups (docs/adr/0017-slot-migration.md). Each step is a log entry of the
 //! source or the target. Only nodes propose them.
 
 use bytes::{BufMut, Bytes, BytesMut};

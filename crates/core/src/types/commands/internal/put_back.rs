@@ -1,4 +1,4 @@
-//! The command that takes back a pop whose reply reached nobody (docs/adr/0029-blocking.md).
+//! The command that takes back a pop whose reply reached nobody (docs/adr/0023-blocking.md).
 
 use bytes::{BufMut, Bytes, BytesMut};
 

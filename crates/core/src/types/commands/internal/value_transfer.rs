@@ -1,4 +1,4 @@
-//! Sends a large value to another shard before the batch that stores it (docs/adr/0057-value-transfers.md). Level 4.
+//! Sends a large value to another shard before the batch that stores it (docs/adr/0015-large-requests.md). Level 4.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,5 +1,5 @@
 //! A connection pops only what its socket can take at once. A reply that waited for a slow client would stay pinned in its
-//! shard, and stop the pops of all others (docs/adr/0068-unconfirmed-pops.md).
+//! shard, and stop the pops of all others (docs/adr/0023-blocking.md).
 
 use std::future::poll_fn;
 use std::io;

@@ -1,4 +1,4 @@
-//! Runs a batch once, or in passes until one has needed no guess (docs/adr/0054-bulk-steps.md).
+//! Runs a batch once, or in passes until one has needed no guess (docs/adr/0019-cross-shard.md).
 
 use super::{CrossBatch, CrossRun};
 use crate::shard::machine::cross_shard::overlay_links::{HeldShards, OverlayLinks};

@@ -1,4 +1,4 @@
-//! Batches that a shard prepares beside others (docs/adr/0058-overdue-batches.md).
+//! Batches that a shard prepares beside others (docs/adr/0019-cross-shard.md).
 
 use super::*;
 
