@@ -1,8 +1,7 @@
 //! Carries the server commands of scripts from their threads to the node's Redis front end
 //! (docs/adr/0013-scripts.md).
 //!
-//! The client's node would cost a round trip while shards wait. After a retryable error, the script is rolled back and
-//! runs again.
+//! Sending them to the client's node instead would cost a round trip while shards wait.
 
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;

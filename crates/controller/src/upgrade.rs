@@ -4,10 +4,9 @@
 //! An operator orders the raise to the highest level. A cluster below `Level::FLOOR` serves no client, so each node
 //! raises it to the floor by itself.
 //!
-//! That raise leaves out a node that is silent for 60 s. A node that answers with a lower level, or refuses the level
-//! frame, blocks it. A shard without a quorum rises later than the table, so a write also needs the floor in its shard.
-//! Below the floor, a lost shard is not restarted while moves are planned, because they could remove it before its keys
-//! are recovered.
+//! A node that answers with a lower level, or refuses the level frame, blocks that raise. A shard without a quorum
+//! rises later than the table, so a write also needs the floor in its shard. Below the floor, a lost shard is not
+//! restarted while moves are planned, because they could remove it before its keys are recovered.
 //!
 //! If a forced controller has forgotten an upgrade, a shard's leader raises the cluster to its group's level. The
 //! cluster takes the new defaults as in a `finish` without `--keep`, except that the shards keep their policy.

@@ -17,9 +17,8 @@
 //! Names that collide are compared one by one, which counts against the limit on work. An object that has used 2^40
 //! serial numbers is rewritten once.
 //!
-//! Contents above 1,536 packed bytes are paged, and move back when they shrink to one leaf below 1,024 bytes. Leaves
-//! are cut at 1,024 bytes and merged below 480; branches at 256 and 96. These cuts are rules of apply. Two documents
-//! with the same text can have different records, if their edits differed.
+//! The cuts between pages (`tree/builder.rs`) are rules of apply. Two documents with the same text can have different
+//! records, if their edits differed.
 
 use std::collections::BTreeMap;
 

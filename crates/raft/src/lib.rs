@@ -9,7 +9,7 @@
 //! | loads committed entries ahead of apply, whatever their size | gives it placeholders (`log/deferred.rs`) |
 //! | answers a heartbeat before earlier entries are flushed | waits for that flush, so that a hung disk shows |
 //! | answers no caller and publishes no metrics while it writes a vote | releases the callers (`log/stall.rs`) |
-//! | postpones a purge while it sends such an entry | ends the appends to a silent follower if the log is nearly full |
+//! | postpones a purge of entries that it is sending | ends appends to a silent follower if the log is nearly full |
 //! | lets a leader campaign again if its transfer times out | reports that transfer as failed |
 //!
 //! A term has one leader (`leader_id_std`), which keeps log ids short. Frames have no field for conflict hints.

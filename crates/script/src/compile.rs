@@ -1,7 +1,4 @@
 //! From a script's text to bytecode: the shebang line, then Luau's compiler.
-//!
-//! Scripts compile unoptimised, because constant folding can take gigabytes, and direct calls would bypass our wrappers
-//! and the interrupt.
 
 use mlua::chunk::Compiler;
 use raftcache_core::types::RespValue;

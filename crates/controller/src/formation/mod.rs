@@ -9,10 +9,6 @@
 //!
 //! `hello.rs` exchanges the hellos, and `founders.rs` has the list. `join_state.rs` says how far a node has joined, and
 //! `waiting.rs` explains to the operator what the node waits for.
-//!
-//! A new cluster waits for a founder that is silent or below the minimum level. A founder that refuses the level frame
-//! is left out after 10 s, because one that has lost its directory refuses for ever. A formation that 0.1.5 leads can
-//! choose level 1, and the cluster then raises itself.
 
 pub mod founders;
 pub(crate) mod hello;

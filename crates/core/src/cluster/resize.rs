@@ -1,11 +1,8 @@
 //! A resize: the replacement that changes how many replicas a group has (docs/adr/0001-raft.md).
 //!
-//! New replicas catch up as learners, and one joint configuration leads to the new voters. Before a group shrinks, the
-//! voters that stay must have caught up. The controller must also confirm the change, because the leader's routing
-//! table may be stale.
-//!
-//! The controller rolls a resize back if a future voter is lost, silent or in maintenance, or if the count changes
-//! again. A resize has an id of its own, so a late report ends no other change.
+//! Before a group shrinks, the voters that stay must have caught up. The controller must also confirm the change,
+//! because the leader's routing table may be stale. The controller rolls a resize back if a future voter is lost,
+//! silent or in maintenance, or if the count changes again.
 
 use std::collections::BTreeSet;
 use std::slice;

@@ -9,9 +9,6 @@
 //! | 1 | flags: `FIRST`, `LAST`; from level 3 on `FRAGMENT`, `JOIN`, `SIDE` |
 //! | 2..10 | digest of the complete value |
 //! | 10.. | with `SIDE` the `ValueClock`; for a stream its metadata as five varints, for a string (level 3) its `StringMeta`; then the edits, each a tag and its fields |
-//!
-//! Replicas could compute different patches, so the log holds one. A half-received value is an ordinary tree, so
-//! snapshots can hold it.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

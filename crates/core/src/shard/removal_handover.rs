@@ -2,9 +2,6 @@
 //! (docs/adr/0014-transactions.md). A format of level 6.
 //!
 //! Its versions are the source's, which mean nothing beside those of the target's own removed keys. So it is kept apart.
-//!
-//! The source sends its 2,048 newest removed keys, and one version that stands for all others. A replica keeps 32
-//! handovers, at most 768 KiB.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -9,8 +9,6 @@
 //!
 //! A bucket keeps its highest versions. Once it is full, the lowest of them stands for all other keys. So no key is
 //! missed, and the state does not depend on the order of the removals, which can differ between replicas (INV-3).
-//!
-//! A table has 2,048 buckets of 32 versions, at most 816 KiB.
 
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@
 //! does, at any time and without the machine's lock, and no replicated state depends on that. So keyspaces, staged
 //! migrations and the pre-images of snapshots all spill in the same way.
 //!
-//! The shard's memory charges a fixed size for each spillable value, so replicas with different memory evict alike. It
-//! is not lent, because quota stands for disk space.
+//! Each spillable value counts a fixed size against the shard memory, so replicas with different memory evict alike.
+//! Shards do not lend that memory to each other, because quota stands for disk space.
 
 use std::any::Any;
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@
 //!
 //! No `MOVED` tells such a client that its list of masters is outdated. So these commands also cover former slots.
 //!
-//! A node that leads nothing is no master, so only outdated clients come. It scans all slots that it has ever led.
+//! A node that leads nothing scans all slots that it has ever led.
 
 mod former_slots;
 

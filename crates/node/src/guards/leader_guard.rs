@@ -2,9 +2,8 @@
 //! (docs/adr/0004-reads-and-elections.md). Nothing here waits for the disk.
 //!
 //! A slow node would also delay every command that it forwards, so it reports to the Sentinels as not ready. Once none
-//! names it, it closes the connections of `listen.resp_sentinel` between their commands, because many libraries ask for
-//! the master only when they connect. phpredis then connects to the same address, and asks only after a failed command.
-//! So the node also closes such a connection before it runs a write.
+//! names it, its Redis front end closes the connections of `listen.resp_sentinel`, because many libraries ask for the
+//! master only when they connect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

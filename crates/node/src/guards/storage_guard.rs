@@ -3,10 +3,6 @@
 //!
 //! That restart takes the crash recovery path: the logs are opened and checked, and the replicas recover under their
 //! old ids and do not vote for one election time-out. See `docs/adr/0002-write-ahead-log.md`.
-//!
-//! Each attempt first reads the directory's identity, so that an unmounted file system does not look empty. It syncs a
-//! test file, and requires 12 MiB free, or `wal.reserve` if that is less. It then drops the logs from the page cache,
-//! and reopens them.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -9,9 +9,8 @@
 //! did not hold the value. A policy that evicts removes the excess. Otherwise further moves into full shards can fail.
 //!
 //! A shard with kept keys never raises its own limit, or they could grow without bound. A write that does not fit waits
-//! for its claim, for at most 3 s without progress. A donor's limit stays above its quota until it has evicted, and
-//! apply knows only the limit. So if no claim is served, the leader lowers the limit first, and apply refuses the
-//! write. No limit falls while slots are staged or locked. After 3 s the write may then take the room of cache entries.
+//! for its claim. If the limit cannot fall to the quota either, the write may take the room of cache entries after
+//! `HOLD_MAX`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

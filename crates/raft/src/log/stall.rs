@@ -3,7 +3,7 @@
 //! openraft's core awaits the write of a vote or a truncation. Meanwhile it answers no caller, and its metrics go on
 //! naming the leader that the vote replaces.
 //!
-//! After 300 ms the replica names no leader of an earlier term, and refuses appends. Queued writes get `NotLeader`.
+//! During a stall, the replica names no leader of an earlier term, and refuses appends. Queued writes get `NotLeader`.
 //! Proposed ones get an unknown outcome, and are retried under their ids.
 
 use std::time::Duration;

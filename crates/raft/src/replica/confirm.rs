@@ -16,9 +16,7 @@
 //! The argument needs no question, only a vote that was read after the read began. So a node that forwards reads sends
 //! its replica's vote with them. If that replica and the leader are a majority, the leader asks nobody.
 //!
-//! That needs a follower that runs and has not found its log shortened, and a leader that has applied an entry of the
-//! term. With a change feed, the leader must also have applied every commit index that it has sent. Five replicas, a
-//! node without a replica and `GetOrFill` always need the question.
+//! The leader must still ask with five replicas, for a node without a replica, and for `GetOrFill`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -12,9 +12,8 @@
 //! A process cannot detect that its machine was paused with all its clocks. So the lease is checked after the read: a
 //! value read before a pause was current when it was read.
 //!
-//! A leader asks for promises of 100 ms plus three round trips, and renews them every 40 ms. A closed connection
-//! shortens no promise, because it does not prove the leader dead. The time-outs can change node by node, because each
-//! follower reports its promise.
+//! A closed connection shortens no promise, because it does not prove the leader dead. The time-outs can change node by
+//! node, because each follower reports its promise.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

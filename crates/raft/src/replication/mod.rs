@@ -8,9 +8,6 @@
 //! proves shorter is listed for its node to retire (`lost_replicas.rs`). Appends also carry the leader's digest, which
 //! a follower compares with its own (INV-3, `digests.rs`). `applied_by_all.rs` finds the entries that no member needs
 //! again.
-//!
-//! A follower answers an append before it applies earlier entries of 2 KiB or more. Its apply then runs beside the
-//! leader's, and no commit waits for it. It waits at most 5 ms for that append's flush.
 
 pub(crate) mod acknowledged;
 pub(crate) mod append_pipeline;

@@ -3,7 +3,7 @@
 //! A script cannot wait for other nodes at each call. It gets the last known count. Afterwards the leader counts the
 //! receivers of all channels at once, and runs the entry's scripts again if one was told a wrong number.
 //!
-//! It reruns them at most twice. A channel that only the last run uses keeps its guess.
+//! The reruns are bounded, so a channel that only the last run uses keeps its last known count.
 
 use std::collections::BTreeMap;
 

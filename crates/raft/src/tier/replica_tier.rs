@@ -1,8 +1,8 @@
 //! One replica's use of the disk tier: loads its cold values outside the machine's lock, and stops it if one cannot be
 //! read (docs/adr/0008-memory-layout.md).
 //!
-//! Beyond 64 MiB of cold values in one entry, apply blocks on the disk. Forwarded reads share frames, so the leader
-//! answers `Cold` for slow ones. The origin resends those of one request together, so that they see one state.
+//! Forwarded reads share frames, so the leader answers `Cold` for slow ones. The origin resends those of one request
+//! together, so that they see one state.
 
 use std::fmt::Display;
 use std::io;

@@ -7,11 +7,7 @@
 //! to its regions, `raft_engine_io.rs` lets it read past damage, and `raft_engine_zeros.rs` writes zeros ahead of its
 //! log. `sled_files.rs` makes sled's flush durable.
 //!
-//! Settings that the engines need (docs/adr/0002-write-ahead-log.md):
-//! - raft-engine never reuses a file, because its old batches would look like torn writes.
-//! - With `wal`, truncations are flushed at once, because the reclaimer may delete their files.
-//! - sled uses segments of 16 MiB, because smaller ones make its disk use grow without end.
-//! - sled can neither skip nor delete a damaged page, so all its pages are read at open.
+//! With durability `wal`, truncations are flushed at once, because the reclaimer may delete their files.
 
 pub(crate) mod raft_engine_directory;
 mod raft_engine_files;

@@ -3,8 +3,6 @@
 //! `encoder.rs` turns a snapshot's chunks into the bytes that `format.rs` defines. `writer.rs` writes them under a
 //! temporary name. Once the file is complete and synced, it replaces the replica's current one. `files.rs` finds, reads
 //! and removes the current files.
-//!
-//! Snapshots are synced every 4 MiB, one at a time, so that they delay no flush of the log.
 
 pub mod encoder;
 pub mod files;

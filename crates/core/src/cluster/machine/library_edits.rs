@@ -7,8 +7,8 @@
 //! 3. With the last report the change is in force, and is acknowledged. New code waits for this, because another shard
 //!    could still run the old code after it.
 //!
-//! The node then waits up to 1 s for its peers to have the table, because a forced controller knows only what its
-//! survivors know.
+//! The node that took the change then waits up to 1 s for its connected peers to have the table, because a forced
+//! controller knows only what its survivors know.
 
 use std::sync::Arc;
 

@@ -3,11 +3,9 @@
 //! Cache entries are in queue 0, and kept keys in a queue of their own. An integer that reaches the cold end waits in a
 //! third queue until later integers push it out: it is often a counter that a plain `SET` has begun, and it takes little room.
 //!
-//! Celery stores the size of a chord as one, and never runs its callback without it. Keeping all integers would make
-//! a cache of them refuse writes.
-//!
-//! After a change of policy, an eviction moves at most 4,096 kept keys to their queue. If it finds no victim among
-//! them, the shard exceeds its limit until later writes and ticks have got further. No fallback takes a kept key.
+//! Celery stores the size of a chord as such an integer, and never runs its callback without it. Keeping all integers
+//! would make a cache of them refuse writes. No fallback takes a kept key: while evictions find no victim, the shard
+//! exceeds its limit.
 
 use super::EvictionStep::{self, Evict, Requeue};
 use super::queues::{

@@ -3,8 +3,8 @@
 //! Such an entry is hashed in chunks, and its clones share the chunks. Nothing else is replicated: limits, the tier, the
 //! feed and all transfers treat it as a flat string. A value that comes back from the tier is flat until its next edit.
 //!
-//! So no reply and no charge may depend on the form. The first edit after a `SET` or a load copies the value once, and
-//! a slot move sends it whole again after a change.
+//! So no reply and no charge may depend on whether the value is in chunks. The first edit after a `SET` or a load
+//! copies the value once. A slot move sends it whole again after a change.
 
 use super::cache_entry::{Entry, EntryParts, EntryRef};
 use super::shape::Shape;

@@ -3,8 +3,8 @@
 //! Apply decides by these rules, so they are a format.
 //!
 //! The leader's overlay cannot run such a batch: its versions are not those of apply, and typed replies carry versions.
-//! The condition of an `Expire` only chooses between two deadlines, and so undoes nothing. At level 5, a node sends the
-//! batch in the mode of `MULTI`, because a refusal would stop working programs during a rolling upgrade.
+//! At level 5, a node sends the batch in the mode of `MULTI`, because a refusal would stop working programs during a
+//! rolling upgrade.
 
 use super::{Answer, Refusal, Reply};
 use crate::types::{Command, TransactionStep, Version};

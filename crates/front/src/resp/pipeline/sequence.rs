@@ -4,17 +4,14 @@
 //! An *item* is a script, a transaction, or the adjacent other commands. `backlog` chooses the items of the next request.
 //! A shard runs a prefix of them, and says what becomes of the next one. One request is in flight at a time.
 //!
-//! The reply is remembered even if the prefix is empty, so a retry never runs more items. After a rejection each item
-//! runs alone, because the cause may concern only some. Rights are checked when an item joins its batch. If they
-//! change, the items that were not sent yet get `TRYAGAIN`.
+//! The reply is remembered even if the prefix is empty, so a retry never runs more items. The counters of operations
+//! count an item again when it is sent again, but rate limits do not.
 //!
-//! These items always run alone:
+//! Besides those that `backlog` explains, these items always run alone:
 //!
 //! | item | reason |
 //! | --- | --- |
-//! | a pop that can be put back | Nothing of a `ScriptResult` is put back. |
 //! | a transaction with watches or a server command | Its outcome decides later plans, or it shows the connection. |
-//! | any item in a follower cluster | An overlay refuses only the writes that have an effect. |
 //! | reads after `READONLY` or `CLIENT NO-TOUCH`, `OBJECT FREQ` | Overlays are at the leader, with no eviction order. |
 //! | an item without a script that returns over 64 KiB | The log would carry its reply. |
 

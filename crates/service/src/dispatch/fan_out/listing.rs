@@ -3,8 +3,7 @@
 //! A result stands if no shard has applied an entry since a baseline (`baseline_reads`). Otherwise the coordinator holds all
 //! shards, and runs the command as it does in a transaction.
 //!
-//! That run has 60 s and `resp.keys_size_max`, because the limits of scripts would refuse what Redis answers (INV-10).
-//! It does not count towards gathering the slots, because it names no keys that would keep them gathered.
+//! That run does not count towards gathering the slots, because it names no keys that would keep them gathered.
 
 use std::time::Duration;
 

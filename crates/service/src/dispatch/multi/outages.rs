@@ -3,7 +3,7 @@
 //! The node asks each shard for a read of the pipeline's slots. The commands of the shards that refuse it fail, and the
 //! others run together, in their order (docs/adr/0014-transactions.md).
 //!
-//! Sent one run at a time instead, a thousand commands would take hundreds of commits.
+//! Sent to one shard after the other instead, a thousand commands would take hundreds of commits.
 
 use std::collections::BTreeMap;
 use std::iter::repeat;

@@ -5,8 +5,8 @@
 //! The flag is a bit of the entry, which every format carries. The bit of the volatile policies cannot serve: touches
 //! recompute it, and moves drop it. Strings from before level 6 are cache entries until their next write.
 //!
-//! A write is refused only if the kept keys, with its own and the largest cache entry, exceed the limit. The shard
-//! claims quota for them a step ahead. Neither another claim nor memory pressure takes the kept part.
+//! A write is refused only if the kept keys that it would leave, plus its largest cache entry, exceed the limit. The
+//! shard claims quota for them a step ahead. Neither another claim nor memory pressure takes the kept part.
 
 use super::evict::Footprint;
 use crate::shard::keyspace::entry_sizes::TRACKED_BYTES_MIN;

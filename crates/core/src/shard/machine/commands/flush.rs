@@ -8,8 +8,8 @@
 //!
 //! If many keys go and many stay, a replica applies the entry outside its runtime (`Machine::takes_long`).
 //!
-//! Each replica decides that by its own state. A refusal that asks for a long entry could stop neither the commit of a
-//! cross-shard batch nor the pipelined updates of a follower cluster.
+//! A refusal that asks for a long entry would not do. It could stop neither the commit of a cross-shard batch nor the
+//! pipelined updates of a follower cluster.
 
 use crate::feed::{Effect, FeedEvent};
 use crate::shard::digest::EntrySums;

@@ -2,8 +2,7 @@
 //!
 //! Commands hide an expired field by log time, so no reply depends on when it is reaped (INV-4).
 //!
-//! Reaping is a write with a version, so watchers, migrations and followers need no rule of their own. It runs behind
-//! the entry's scripts, whose overlay cannot know how many fields apply removes. It skips locked and fenced slots.
+//! Reaping is a write with a version, so watchers, migrations and followers need no rule of their own.
 
 use crate::collection::{Collection, CollectionRef, Form, Large};
 use crate::redis::call::TimeUse;

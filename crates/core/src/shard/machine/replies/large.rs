@@ -1,8 +1,7 @@
 //! A large reply stays until it is acknowledged or overdue, and further ones wait for that. From level 6 on, it migrates
 //! with its slots (docs/adr/0006-remembered-replies.md).
 //!
-//! The reply of a pop stays four more minutes, unless its space is needed. At level 5 large replies do not migrate:
-//! `Fence` is refused while one is pinned.
+//! The overdue reply of a pop stays four more minutes, unless its space is needed.
 
 use bytes::Bytes;
 
