@@ -1,4 +1,4 @@
-//! `WAIT` and `WAITAOF` (docs/guide/job-queues.md#blocking-commands). Counts of *holders* include the leader.
+//! `WAIT` and `WAITAOF` (docs/guide/job-queues.md#wait-for-replicas). Counts of *holders* include the leader.
 
 use std::time::Duration;
 
