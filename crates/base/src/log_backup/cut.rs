@@ -1,7 +1,4 @@
 //! Positions in the logs of all shards. Backups store them as JSON: rename no field, and give a new field a default.
-//!
-//! The time of a cut is that of one node's clock, or of the majority while that clock is wrong. The times of one base
-//! only grow, so a clock that goes back by over 5 s forces a new base.
 
 use std::fmt;
 use std::time::Duration;
@@ -26,7 +23,7 @@ impl fmt::Display for ShardLog {
 /// One instant of the cluster: no batch was prepared, and each slot had one owner.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cut {
-    /// By the clock of the node that took it.
+    /// By the clock of the node that took it, or of the majority while that clock is wrong.
     pub unix_ms: u64,
     /// The shards that owned slots.
     pub shards: Vec<CutShard>,

@@ -3,8 +3,8 @@
 //! The cluster's clock dates the backup and decides which keys have expired, so this machine's clock may be wrong. Only
 //! a backup of nodes of 0.1.5 is dated by this machine. The nodes send at `raft.snapshot_rate_max`.
 //!
-//! The manifest gets its end time only after every file has been read back. That check holds one chunk. The digest of
-//! `verify` needs each collection whole, which could exhaust the memory of a machine that also runs a node.
+//! The manifest gets its end time only after every file has been read back. That check holds one chunk in memory. It
+//! omits the digest of `verify`, which needs each collection whole, because the machine may also run a node.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;

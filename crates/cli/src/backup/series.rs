@@ -1,6 +1,4 @@
 //! `create --keep` and `follow`: a directory in which each backup gets a new name, and old ones are pruned.
-//!
-//! `--keep` counts only backups that began before its own, so two runs cannot prune each other's result.
 
 use std::cmp::Reverse;
 use std::num::NonZeroUsize;

@@ -1,8 +1,7 @@
 //! The last checks before the slots of a migration are fenced.
 //!
-//! Large patches of collections, or unsent pieces of a reply, cost another round before the fence, and abort the
-//! migration at the fence. In later rounds all scripts wait too, because they can write undeclared keys. Every pause
-//! ends at the fence, because a paused cross-shard batch may hold the target.
+//! If a check fails, the migration runs another round. Later rounds also pause all scripts, because they can write
+//! undeclared keys. Every pause ends at the fence, because a paused cross-shard batch may hold the target.
 
 use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::migration::catch_up::FINAL_DELTA_BYTES_MAX;

@@ -3,9 +3,9 @@
 //! The thresholds are far apart. Slots gather if spanning requests cause a fifth of the writes, below half of the size of a
 //! split. They spread by the rules of `policy`: at that size or a busy core, and below a hundredth of spanning operations.
 //!
-//! Slots gather by the requests that really went to the coordinator. Each counts as if it ran alone, because batching
-//! makes it cheaper and not faster. Once the slots are gathered, no request goes there. So they stay by the operations
-//! over several *slots*. Only the first gathering skips the wait, so that rule cannot cause a cycle.
+//! The measure for gathering is the requests that went to the coordinator. Each counts as if it ran alone, because
+//! batching makes it cheaper and not faster. With gathered slots, no request goes there. So the measure for spreading
+//! is the operations over several *slots*.
 //!
 //! A spanning request counts as two writes for each shard, and at least one for each command. A read outside the log
 //! counts as nothing. So one transaction over two shards outweighs 16 `SET`s, and any number of `GET`s.
@@ -36,6 +36,7 @@ const GATHER_AFTER: Duration = Duration::from_secs(30);
 const SMALL_BYTES: u64 = 64 << 20;
 const GATHER_SMALL_AFTER: Duration = Duration::from_secs(5);
 /// Writes a second of spanning requests that gather such data at once, the first time. Long pipelines are few requests.
+/// Later gatherings wait, so this rule cannot cause a cycle.
 const HEAVY_RATE_MIN: u64 = 500;
 /// The load may have begun just before the first of these seconds ended.
 const HEAVY_SECONDS: usize = 2;

@@ -1,9 +1,6 @@
 //! Finds the nodes that writers have overfilled during an automatic split (docs/adr/0016-shards.md).
 //!
 //! A new shard has its quota before the old ones have shrunk, so the limits on a node exceed its budget meanwhile.
-//!
-//! A node counts as overfilled at an eighth above its budget. A lower threshold would evict from a cache with room,
-//! because migrating keys are briefly counted twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

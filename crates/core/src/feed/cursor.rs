@@ -4,9 +4,6 @@
 //! binary   cluster id u128 | number of tracks | (track | slots)*, ascending
 //! text     base64url of: format u8 | binary | CRC-32C u32
 //! ```
-//!
-//! A cursor takes a version epoch only while the shard serves the slot. A later epoch could hide a loss at the slot's
-//! next shard.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,6 +31,7 @@ const TRACK_BYTES_MAX: usize = 47;
 pub(super) struct Track {
     pub position: FeedPosition,
     /// An epoch that a shard had while it served the slots. If they restart empty, their epoch is higher.
+    /// An epoch from after they left could hide a loss at their next shard.
     pub version_epoch: u32,
     /// During a listing, the first scan position that is not listed yet.
     pub unlisted: Option<u32>,

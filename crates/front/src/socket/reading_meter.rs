@@ -4,7 +4,7 @@
 //! show no progress for many seconds. But the socket has always taken at least what the client has read. So the meter
 //! compares the client with a reader of the least rate, and no client that keeps that rate ever falls behind.
 //!
-//! A client that hangs just after it has read much has therefore bought the whole of `clients.stall_timeout`.
+//! A client that hangs just after it has read much is therefore closed only after the whole `clients.stall_timeout`.
 
 use raftcache_base::reply_budget::ReadingPace;
 

@@ -1,7 +1,4 @@
 //! Shard backups, and raising versions before a restore (docs/adr/0027-backups.md).
-//!
-//! Two clusters that restore one backup know nothing of each other, so the clock orders their versions. Both begin in
-//! the new epoch at the microseconds since 2025. A restore stops skipping epochs at the last one below 2^53.
 
 use std::sync::Arc;
 

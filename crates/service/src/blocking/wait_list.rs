@@ -7,8 +7,8 @@
 //! A waiter on several lists or sorted sets pops from only one. So it *claims* the key of its turn, and its other queues
 //! pass over it. Pushes to four keys then wake four waiters at once, instead of one after the other.
 //!
-//! Across shards, a woken waiter leaves an earlier key to the waiters that this key has woken. If all tried their first
-//! non-empty key, the empty pops would cost two fifths of the rate of `brpop` in `make bench-shapes`.
+//! Across shards, a woken waiter skips an earlier key of its command if that key has woken other waiters. If all tried
+//! their first non-empty key, the empty pops would cost two fifths of the rate of `brpop` in `make bench-shapes`.
 
 mod locks;
 

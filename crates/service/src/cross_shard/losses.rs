@@ -1,8 +1,8 @@
 //! Which retries may have lost their remembered reply with a majority of its shard. The other shards have kept the
 //! writes, so such a request must not run again (INV-6).
 //!
-//! A request id without an age may be such a retry. So it is `Unknown` for ten minutes after the loss of its anchor. A
-//! caller avoids that by marking its first attempts.
+//! A request whose id states no age may be such a retry. So its outcome is `Unknown` for ten minutes after the loss of
+//! its anchor. A caller avoids that by marking its first attempts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

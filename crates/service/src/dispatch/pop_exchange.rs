@@ -312,7 +312,7 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Begins the lease of a pop that was sent long ago, unless a leader has put some of it back. `taken` has the slot
-    /// of each key that gave elements.
+    /// of each key that gave elements. The reply proves nothing, because a retry gets it even after a put-back.
     pub(super) async fn renew_old_pop(
         self: Arc<Self>,
         (id, first_sent): (RequestId, Instant),

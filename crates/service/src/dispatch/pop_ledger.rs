@@ -1,8 +1,5 @@
 //! What a node knows of recorded pops: those that it holds for its clients, and the latest that it or a peer has
 //! delivered (docs/adr/0023-blocking.md). It is only in memory.
-//!
-//! A retry gets the remembered reply even after a put-back. So a node whose request was slow renews the pop before it
-//! writes, and compares the shard's records with the reply. If one is missing, the client gets `UNKNOWN`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,8 +1,7 @@
 //! A node's state for the strategies for hot keys, and the strategy `limit` (docs/adr/0026).
 //!
-//! A limit refuses a shard's whole part of a request, before the first attempt. So `Unknown` never becomes `Rejected`
-//! (INV-5), and a retry splits into the same parts (INV-6). Retries count against the limit, because clients also mark
-//! the retry of a refusal.
+//! A limit refuses a shard's whole part of a request, so that a retry splits into the same parts (INV-6). Retries count
+//! against the limit, because clients also mark the retry of a refusal.
 
 use std::collections::BTreeMap;
 use std::iter::{once, repeat};

@@ -2,8 +2,8 @@
 //!
 //! The breakers of keys are in `mitigator`, and that of the cluster is in `cluster_breaker`.
 //!
-//! A peer's breaker only changes the choice among equal replicas. A leader is always asked, so a request for a
-//! connected but silent leader waits for its deadline.
+//! A leader is asked even if its breaker is open. So a request for a connected but silent leader waits for its
+//! deadline.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,9 +6,8 @@
 //!        or 1 | time varint | length varint | payload of `FUNCTION DUMP`
 //! ```
 //!
-//! A segment's name has its number and the times of its first and last cut, so a listing opens only those with a flush.
-//! A segment says where each log has got to, so a restart continues after the last one. Segment 0 is empty, and shows
-//! that the changes of a base are not lost as a whole.
+//! A listing reads the times from the names, and opens only the segments with a flush. A restart continues from the
+//! last segment's header. Segment 0 is empty, and shows that the changes of a base are not lost as a whole.
 
 use std::fmt;
 use std::io;

@@ -4,8 +4,8 @@
 //!
 //! A waiter's new lock counts as popped under its token, until it is extended or removed.
 //!
-//! The owner of an abandoned lock may have called again and got the same token. Releasing that lock would let it share
-//! the lock with the next holder.
+//! An extended lock is not put back, because its owner has called again and got the same token. After a release, that
+//! owner and the next one would both hold the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -77,6 +77,8 @@ impl ClientDeparture {
         })
     }
 
+    /// Missing reports close only idle connections, because overload delays reports too. A running command is dropped
+    /// only when the transport or Raft confirms the fault.
     pub(in crate::resp) fn follow(&self, view: &SentinelView) {
         let mut signals = self.of_sentinel_clients.lock();
         if view.is_cut_off {

@@ -2,8 +2,8 @@
 //!
 //! A node obeys its own pause and the cluster's. Nodes exchange the cluster's pause, and keep the highest version.
 //!
-//! Paused nodes repeat their version. So a node that was away learns of a pause or of its end, and a late frame brings
-//! no pause back.
+//! Paused nodes repeat their version (`peers.rs`). So a node that was away learns of a pause or of its end, and a late
+//! frame brings no pause back.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;

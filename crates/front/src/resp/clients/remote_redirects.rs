@@ -3,8 +3,6 @@
 //! The *tracker* redirects to a *proxy*: an unlisted `Client` with the id of the *target*. One link for each node sends the
 //! proxies' invalidations there, and names all targets in a heartbeat. Neither node trusts the other to stay: without
 //! heartbeats the targets lose their whole caches, and without answers the trackers are closed.
-//!
-//! Trackers are closed because RESP2 has no message for a broken redirect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

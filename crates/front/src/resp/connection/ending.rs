@@ -1,8 +1,4 @@
 //! The end of a connection. `clients/departure.rs` decides when a node sends its clients away.
-//!
-//! A client cannot see a close while the link is down, and the kernel repeats the close ever more rarely. So a node
-//! that was cut off resets those connections once it hears a peer again. Otherwise a Celery worker pops a job on a new
-//! connection, meets a dead one in its pool, and drops the job.
 
 use std::io;
 use std::time::Duration;

@@ -1,7 +1,4 @@
 //! Keeps the view of the Sentinel port current, and moves its clients when the view changes.
-//!
-//! Missing reports close only idle connections, because overload delays reports too. A running command is dropped only
-//! when the transport or Raft confirms the fault.
 
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 //! the application's channels. `commands.rs` runs a command, `subcommands.rs` answers `SENTINEL`, `info.rs` answers
 //! `INFO`, and `channels.rs` matches the events of [`super::sentinel`] to subscriptions.
 //!
-//! A Sentinel without a quorum closes its connections. Predis and Lettuce fail at a null reply, and redis-rb 4 at an
-//! error.
+//! After the loss of a quorum, no reply suits all libraries. Predis and Lettuce fail at a null reply, and redis-rb 4 at
+//! an error. So the port closes its connections.
 
 mod channels;
 mod commands;

@@ -3,11 +3,9 @@
 //! In an ordinary entry a call may add its `expected_growth`, so quotas can rely on that. A call that adds more gets
 //! `NeedsLong` before it writes. The leader then measures it on a copy of its keys, and asks for that quota. In the long
 //! entry, a shard that protects its keys decides by a trial. Scripts and batches need none of this: their overlay
-//! measures them.
+//! measures them. Asking for the worst case would make small edits of a large value wait for quota.
 //!
 //! The constants are rules of level 4.
-//!
-//! Asking for the worst case instead would make small edits of a large value wait for quota.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
 //! `SetRole`, and what the role of a follower means for other commands (docs/adr/0025-change-feed.md).
 //!
-//! A write may follow any check for keys. So without `--replace-keys`, a shard takes the role only if it is empty at
-//! that entry. If one shard declines, all take writes again.
+//! A client could write after the command has checked for keys. So without `--replace-keys`, a shard takes the role
+//! only if it is empty when it applies `SetRole`. If one shard declines, all shards accept writes again.
 
 use bytes::Bytes;
 

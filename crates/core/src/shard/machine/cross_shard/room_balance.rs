@@ -1,10 +1,6 @@
 //! Charges a request its net growth over all shards (docs/adr/0020-quotas.md).
 //!
 //! A shard that would evict or refuse gets a credit for the room that the request frees in other shards.
-//!
-//! If the policy protects keys, a move beyond that tolerance first pays for the excess of the coordinator's node.
-//! Otherwise each shard could take one value too many. That sum leaves out shards with an unfinished batch, so only the
-//! bound for each shard is strict.
 
 use crate::shard::machine::capacity::evict::Footprint;
 
@@ -41,6 +37,8 @@ impl RoomBalance {
 }
 
 /// The credit of each shard. Beyond a shard's tolerance, freed room first pays for the `excess_bytes` of the whole node.
+/// Otherwise each shard that protects its keys could take one value too many. `excess_bytes` leaves out shards with an
+/// unfinished batch, so only the bound for each shard is strict.
 pub(super) fn credits(balances: &[RoomBalance], excess_bytes: u64) -> Vec<Footprint> {
     let mut freed = Footprint::default();
     let mut unused = Footprint::default();

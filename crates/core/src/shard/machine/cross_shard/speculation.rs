@@ -2,10 +2,8 @@
 //!
 //! A pass counts only while it `is_exact`. After an error of this file it is not, and all its further messages fail.
 //!
-//! Each request has the same random seed in all passes. A discarded pass writes no log line, locks no slot and counts
-//! in no metric. A step's scratch memory is checked against a share of the limit, so a script at the edge of that limit
-//! may pass where a serial run stops. A function whose calls depend on a changing variable of its library runs
-//! serially.
+//! A step's scratch memory is checked against a share of the limit. So a script at the edge of that limit may pass
+//! where a serial run stops.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

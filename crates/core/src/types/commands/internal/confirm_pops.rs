@@ -1,7 +1,7 @@
 //! The confirmation that the replies of pops have left their node (docs/adr/0023-blocking.md).
 //!
-//! `Acknowledge` cannot confirm a pop: it waits for 64 KiB, and may get lost in a move. The mark is part of the request
-//! id, so no write grows, and shards need not know the setting.
+//! `Acknowledge` cannot confirm a pop: it waits for 64 KiB, and may get lost in a move. The request id says whether a
+//! pop needs a confirmation. So no write grows, and shards need not know `pop-delivery`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
