@@ -327,7 +327,7 @@ bench: ## Put load on a running cluster (make run) and measure it
 
 bench-load: bench ## The same as bench
 
-bench-manual: ## Measure and write all tables of docs/operate/performance.md and README.md
+bench-manual: ## Measure and write the tables of docs/operate/performance.md and README.md, except those of bench-rivals
 	@$(SERVER)
 	exec tests/libraries/python.sh -m benches.compare.manual --binary "$$binary" $(BENCH_FLAGS)
 

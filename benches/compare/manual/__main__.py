@@ -1,4 +1,4 @@
-"""Measures one binary, and writes all tables of docs/operate/performance.md and README.md.
+"""Measures one binary, and writes the tables of docs/operate/performance.md and README.md, except those of bench-rivals.
 
 Each row is saved at once, and a second run measures only the missing rows. The pages change when all parts are complete.
 """
@@ -31,7 +31,6 @@ PARTS: dict[str, Callable[[Recorder], None]] = {
     "wal-1ms": partial(beside_valkey.rates, durability="wal", round_trip_ms=1),
     "memory-loopback": partial(beside_valkey.rates, durability="memory", round_trip_ms=0),
     "memory-1ms": partial(beside_valkey.rates, durability="memory", round_trip_ms=1),
-    "etcd": beside_etcd.rates,
     "latency": beside_etcd.latency,
     "failover": beside_etcd.failover,
     "key-memory": key_memory.sizes,

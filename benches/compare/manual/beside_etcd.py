@@ -1,4 +1,4 @@
-"""gRPC rates, latency and failover beside etcd. raftcache places its leaders itself."""
+"""Latency and failover beside etcd. raftcache places its leaders itself."""
 
 from functools import partial
 from typing import Any
@@ -6,7 +6,6 @@ from typing import Any
 from ..bench import Bench
 from ..clusters import Cluster
 from ..failover import kill_leader_ms
-from ..rows import grpc
 from .recorder import Recorder
 from .results import Row
 
@@ -28,15 +27,6 @@ def _run(bench: Bench, cluster: Cluster, load: dict[str, object]) -> dict[str, A
 def _clusters(bench: Bench) -> dict[str, Cluster]:
     ours = bench.raftcache(shards=6, durability="wal")
     return {"raftcache, `wal`": ours, "etcd": bench.etcd(ours)}
-
-
-def rates(recorder: Recorder) -> None:
-    def rate(cluster: Cluster, op: str) -> float:
-        return float(_run(recorder.bench, cluster, grpc("unary", op))["operations_per_second"])
-
-    clusters = _clusters(recorder.bench)
-    for title, op in (("writes", "set"), ("linearizable reads", "get")):
-        recorder.compare(title, {column: partial(rate, cluster, op) for column, cluster in clusters.items()})
 
 
 def latency(recorder: Recorder) -> None:

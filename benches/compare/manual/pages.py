@@ -6,7 +6,8 @@ from . import tables
 from .results import Results
 
 
-def _filled(path: Path, blocks: dict[str, str]) -> str:
+def filled(path: Path, blocks: dict[str, str]) -> str:
+    """The text of the page, with each block between the markers of its name."""
     text = path.read_text()
     for name, block in blocks.items():
         before, opening, rest = text.partition(f"<!-- bench-{name} -->")
@@ -19,7 +20,7 @@ def _filled(path: Path, blocks: dict[str, str]) -> str:
 
 def render(root: Path, results: Results) -> dict[Path, str]:
     blocks = {"docs/operate/performance.md": tables.page(results), "README.md": {"summary": tables.summary(results)}}
-    return {root / name: _filled(root / name, its_blocks) for name, its_blocks in blocks.items()}
+    return {root / name: filled(root / name, its_blocks) for name, its_blocks in blocks.items()}
 
 
 def write(root: Path, results: Results) -> None:

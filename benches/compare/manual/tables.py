@@ -168,7 +168,6 @@ def page(results: Results) -> dict[str, str]:
         "web": web(results.part("web").rows),
         "read-costs": read_costs(results.part("read-costs").rows),
         "modules": _modules(results.part("modules").rows),
-        "etcd": _plain("operations a second", results.part("etcd").rows, _rate),
         "latency": _latency(results.part("latency").rows),
         "key-memory": _plain("resident memory of", results.part("key-memory").rows | documents),
         "failover": _plain("the leader", results.part("failover").rows, _range),

@@ -12,7 +12,9 @@ from dataclasses import replace
 
 from ..__main__ import path, positive
 from ..bench import Bench
+from ..clusters import version
 from ..machine import CORES, ROOT, describe
+from ..manual.pages import filled
 from ..shapes import workloads
 from ..shapes.table import markdown_head, markdown_row
 from . import tables
@@ -22,6 +24,8 @@ from .rows import GROUPS, GUARDS, ONE, ROWS, SIX, Row
 SECONDS_MIN = 0.1
 # As in shape_load. ZooKeeper takes no request of 1 MiB.
 VALUE_BYTES_MAX = 1_000_000
+# The options that the pages describe.
+STANDARD = ("against", "rows", "clusters", "rounds", "seconds", "clients", "value_bytes")
 
 
 def arguments() -> argparse.Namespace:
@@ -37,7 +41,11 @@ def arguments() -> argparse.Namespace:
     add("--value-bytes", type=positive, default=workloads.VALUE_BYTES, help="of each value (64)")
     add("--threads", type=positive, default=max(1, CORES // 2), help="of raftcache bench (half the cores)")
     add("--data-dir", type=path, default=ROOT / "target", help="a directory on the disk to measure (target)")
+    add("--write", action="store_true", help="put the tables into docs/operate/performance.md and README.md")
+    add("--build-name", default="release build", help="how those pages name the build (release build)")
     options = parser.parse_args()
+    if options.write and (changed := [name for name in STANDARD if getattr(options, name) != parser.get_default(name)]):
+        parser.error(f"--write needs the default of {', '.join(changed)}")
     options.rows = list(dict.fromkeys(name for part in options.rows.split(",") for name in GROUPS.get(part, [part])))
     options.clusters = list(dict.fromkeys(options.clusters.split(",")))
     if unknown := [name for name in options.rows if name not in ROWS]:
@@ -63,11 +71,11 @@ def select(options: argparse.Namespace, *, are_guards: bool) -> list[Row]:
     return list({row.title: row for row in rows}.values()) if options.against else rows
 
 
-def page(bench: Bench) -> Iterator[str]:
+def page(bench: Bench, results: list[Result]) -> Iterator[str]:
+    """Adds each row to `results` once it is measured."""
     options = bench.options
     program = workloads.build(options.data_dir)
     is_standard = not options.against and not options.clients and options.value_bytes == workloads.VALUE_BYTES
-    results: list[Result] = []
     for are_guards in (False, True):
         earlier = len(results)
         for row in select(options, are_guards=are_guards):
@@ -86,14 +94,30 @@ def page(bench: Bench) -> Iterator[str]:
     yield from (f"- **failed:** {failure}" for failure in bench.failures)
 
 
+def write_pages(options: argparse.Namespace, results: list[Result]) -> None:
+    writes = [result for result in results if result.row not in GUARDS.values()]
+    others = f"Valkey {version('valkey-server')} and etcd {version('etcd')}"
+    conditions = f"Measured on {describe()}, with raftcache {version(options.binary)} ({options.build_name}), {others}."
+    blocks = {
+        "docs/operate/performance.md": f"{tables.for_manual(results)}\n\n{conditions}",
+        "README.md": tables.for_readme(writes),
+    }
+    for name, block in blocks.items():
+        (ROOT / name).write_text(filled(ROOT / name, {"rivals": block}))
+        print(f"wrote {name}")
+
+
 def main() -> int:
     options = arguments()
     # Unwinds, so that the clusters are stopped.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     options.data_dir.mkdir(parents=True, exist_ok=True)
+    results: list[Result] = []
     with Bench(options, options.binary) as bench:
-        for line in page(bench):
+        for line in page(bench, results):
             print(line, flush=True)
+    if options.write and not bench.failures:
+        write_pages(options, results)
     return int(bool(bench.failures))
 
 

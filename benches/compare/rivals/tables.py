@@ -6,11 +6,18 @@ from statistics import median
 from ..report import number
 from ..shapes.table import markdown_head, markdown_row
 from .contest import Contender, Result
-from .rows import ONE
+from .rows import ONE, SIX
+
+# The names of the clusters in the manual.
+TITLES = {SIX: "default cluster", ONE: "cluster of `init`"}
+
+
+def _ratios(ours: Contender, other: Contender) -> list[float]:
+    return [own.per_second / its.per_second for own, its in zip(ours.turns, other.turns, strict=True)]
 
 
 def _ratio(ours: Contender, other: Contender) -> str:
-    ratios = [own.per_second / its.per_second for own, its in zip(ours.turns, other.turns, strict=True)]
+    ratios = _ratios(ours, other)
     return f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
@@ -32,6 +39,22 @@ def ratio_cells(result: Result, *, has_targets: bool) -> dict[str, str]:
         latency = f" ({number(1e6 / rate)} us)" if row.clients == 1 else ""
         cells[f"{contender.name if contender.kind else 'rival'}, op/s"] = number(rate) + latency
     return cells
+
+
+def for_manual(results: list[Result]) -> str:
+    def row(result: Result) -> str:
+        ratios = (_ratio(*result.pairs[kind]) for kind in TITLES)
+        return markdown_row([result.row.title, result.row.rival.value, *ratios, number(_rate(result.contenders[-1]))])
+
+    return "\n".join([markdown_head(["work", "rival", *TITLES.values(), "rival's operations a second"]), *map(row, results)])
+
+
+def for_readme(results: list[Result]) -> str:
+    def row(result: Result) -> str:
+        ratios = (f"{median(_ratios(*result.pairs[kind])):.1f}" for kind in TITLES)
+        return markdown_row([result.row.title, result.row.rival.value, *ratios])
+
+    return "\n".join([markdown_head(["work", "rival", *TITLES.values()]), *map(row, results)])
 
 
 def _settled(contender: Contender) -> str:
