@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::server("client", -2, Client)
         .about("connection", "A container for client connection commands")
         .categories(&[]).subcommands(CLIENT)
-        .note("Covers the connections of this node, as in Redis Cluster. A name has at most 256 bytes, which bounds \
+        .note("Covers the connections of [all nodes](redis.md#manage-clients). A name has at most 256 bytes, which bounds \
             the memory of a connection."),
     Row::server("cluster", -2, Cluster)
         .about("cluster", "A container for cluster commands")

@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Row] = &[
             that meets a limit has no effect. [Lua scripts](scripts.md) has the limits and all differences."),
     Row::typed("eval_ro", -3, eval).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
         .about("scripting", "Run a Lua script that only reads")
-        .note("As `EVAL`. Goes through the leader's log, even after `READONLY`: a replica could not apply writes while it runs."),
+        .note("As `EVAL`. Runs at the leader, even after `READONLY`: a replica could not apply writes while it runs."),
     Row::typed("evalsha", -3, eval_sha).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
         .about("scripting", "Run a loaded Lua script").note("As `EVAL`."),
     Row::typed("evalsha_ro", -3, eval_sha).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])

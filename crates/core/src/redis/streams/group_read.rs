@@ -38,8 +38,7 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .about("stream", "Take new entries for a consumer of a group, wait for them, or read its pending entries")
         .effect(CallEffect::Delivers).cause(Cause::GROUP_PROGRESS).if_abandoned(Cancel)
         .blocking(blocking_read).key_calls(read_each_stream).level_of_options(StreamRead::level)
-        .note("See [consumer groups](../guide/job-queues.md#use-consumer-groups) and \
-            [blocking commands](../guide/job-queues.md#use-consumer-groups). With `CLAIM`, entries that were \
+        .note("See [consumer groups](../guide/job-queues.md#use-consumer-groups). With `CLAIM`, entries that were \
             delivered or released in one millisecond come in the order of their ids."),
 ];
 
