@@ -309,7 +309,7 @@ impl<M: StateMachine> Replica<M> {
         let cancel = inner.cancel.clone();
         let (raft, context, machine) =
             (inner.raft.clone(), inner.context.clone(), Arc::clone(&inner.machine));
-        let (log_bytes, builds) = (inner.settings.snapshot_log_size, Arc::clone(&inner.builds));
+        let (log_bytes, builds) = (inner.settings.log_bytes(1), Arc::clone(&inner.builds));
         let readers = Arc::clone(&inner.metrics.backup_readers);
         let backups = BackupRetention { readers, shard: inner.key.group.shard() };
         inner.tasks.spawn(task::inherited("compactor", async move {
@@ -367,6 +367,11 @@ impl<M: StateMachine> Replica<M> {
 
     pub(crate) fn set_log_shares(&self, shares: usize) {
         self.inner.log.set_shares(shares);
+    }
+
+    /// Sizes the log on disk for the writes of so many default shards (`RoutingTable::slot_shares`).
+    pub fn set_slot_shares(&self, shares: usize) {
+        self.inner.log.set_least_budget(self.inner.settings.log_bytes(shares));
     }
 
     pub fn settings(&self) -> &RaftSettings {

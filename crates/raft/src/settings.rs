@@ -17,6 +17,9 @@ const NO_QUORUM_MARGIN: Duration = Duration::from_millis(500);
 /// When it makes sense to try again without a quorum: a node that restarts takes longer.
 pub(crate) const NO_QUORUM_RETRY_AFTER: Duration = Duration::from_millis(1_000);
 
+/// The log budget of one of the default shards, unless `raft.snapshot_log_size` is set.
+const LOG_BYTES_DEFAULT: u64 = 8 << 20;
+
 /// A leader relies on no longer promise than this.
 const PROMISE_MAX: Duration = Duration::from_millis(1_000);
 
@@ -43,11 +46,11 @@ section! {
         ///
         /// Ongaro 2014, section 9.6.
         pre_vote: bool = true;
-        /// Log size at which a replica takes a snapshot and truncates its log. If half of the replica's data is larger,
-        /// that size applies instead. With durability `memory`, a log that all replicas have applied shrinks to 1/64 of
-        /// this setting.
+        /// Log size at which a replica takes a snapshot and truncates its log: at least 1MiB. `0B` means 8MiB, and for a log
+        /// on disk that much for each sixth of the slots. If half of the replica's data is larger, that size applies
+        /// instead. With durability `memory`, a log that all replicas have applied shrinks to 1/64 of this setting.
         #[serde(with = "size")]
-        snapshot_log_size: u64 = 8 << 20, 1 << 20..=1 << 40;
+        snapshot_log_size: u64 = 0, 0..=1 << 40;
         /// Bytes per second for all snapshots that a node sends. A higher rate lets replicas catch up sooner, but slows
         /// down clients.
         #[serde(with = "size")]
@@ -91,6 +94,15 @@ section! {
 }
 
 impl RaftSettings {
+    /// The least budget of a log whose shard has the slots of so many default shards. A snapshot writes the whole shard, so
+    /// with the budget of one, a shard that takes the writes of six would write six times as many snapshots.
+    pub(crate) fn log_bytes(&self, slot_shares: usize) -> u64 {
+        match self.snapshot_log_size {
+            0 => LOG_BYTES_DEFAULT * slot_shares.max(1) as u64,
+            bytes => bytes,
+        }
+    }
+
     /// How long operations may wait in a queue before some are refused.
     pub fn delay(&self) -> DelayLimits {
         delay::limits(self.queue_delay_target, self.queue_delay_interval)

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::table::{Quota, RoutingTable, owners_of_runs};
+use crate::types::limits::SHARDS_DEFAULT;
 use crate::types::{RoutingEpoch, SLOTS, ShardId};
 
 /// The logical bytes of a migration's source, behind the fence.
@@ -76,11 +77,18 @@ impl RoutingTable {
         match usize::from(self.eviction.budget.gathered_shards) {
             0 => 1,
             _ if self.is_empty_shard(shard) => 0,
-            shards => {
-                let all = usize::from(SLOTS);
-                ((shards * self.slot_count(shard) + all / 2) / all).max(1)
-            }
+            shards => self.stands_for(shard, shards),
         }
+    }
+
+    /// How many of the default shards have as many slots as this one; at least 1.
+    pub fn slot_shares(&self, shard: ShardId) -> usize {
+        self.stands_for(shard, SHARDS_DEFAULT.into())
+    }
+
+    fn stands_for(&self, shard: ShardId, shards: usize) -> usize {
+        let all = usize::from(SLOTS);
+        ((shards * self.slot_count(shard) + all / 2) / all).max(1)
     }
 
     pub(super) fn slot_count(&self, shard: ShardId) -> usize {

@@ -166,6 +166,10 @@ impl Config {
         check.require(!self.node.data_dir.as_os_str().is_empty(), &["node.data_dir"], || {
             "but must name a directory".to_owned()
         });
+        let log_bytes = self.raft.snapshot_log_size;
+        check.require(log_bytes == 0 || log_bytes >= 1 << 20, &["raft.snapshot_log_size"], || {
+            "but must be 0B, or at least 1MiB".to_owned()
+        });
         if let Err(error) = EnvFilter::builder().parse(&self.log.filter) {
             check.require(false, &["log.filter"], || error.to_string());
         }

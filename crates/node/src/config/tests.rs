@@ -308,6 +308,7 @@ const RULES: &[(&str, &str)] = &[
     ("raft.election_max", "750ms"),
     ("raft.fills.waiters_per_key_max", "16385"),
     ("raft.queue_size_max", "262143B"),
+    ("raft.snapshot_log_size", "1023KiB"),
     ("peer.backoff_min", "501ms"),
     ("clients.message_max", "1052672B"),
     ("clients.http_bodies_size_max", "4194303B"),

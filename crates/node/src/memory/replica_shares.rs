@@ -1,4 +1,4 @@
-//! Resizes each replica's ring, queues, fills and log memory while the node gains and loses replicas.
+//! Resizes each replica's ring, queues, fills and log while the node gains and loses replicas.
 //! A replica that has gathered the slots of others also gets their shares.
 
 use std::collections::BTreeMap;
@@ -32,14 +32,15 @@ pub(crate) async fn run(
         let mut drained_at = BTreeMap::<GroupId, Instant>::new();
         loop {
             let (seen, groups) = (host.registry.change(), host.registry.all());
-            let shares_in = |table: &RoutingTable| {
-                Vec::from_iter(
-                    groups
-                        .iter()
-                        .map(|(id, _)| id.shard().map_or(1, |shard| table.local_shares(shard))),
-                )
+            let shares_in = |table: &RoutingTable| -> (Vec<usize>, Vec<usize>) {
+                let of = |shard| (table.local_shares(shard), table.slot_shares(shard));
+                groups.iter().map(|(id, _)| id.shard().map_or((1, 1), of)).unzip()
             };
-            let shares = shares_in(&tables.borrow());
+            let current = shares_in(&tables.borrow());
+            let (shares, slot_shares) = &current;
+            for ((_, group), shares) in groups.iter().zip(slot_shares) {
+                group.replica().set_slot_shares(*shares);
+            }
             let (at, before) = (now(), std::mem::take(&mut drained_at));
             let mut ring_shares = shares.clone();
             for ((id, _), shares) in
@@ -61,7 +62,7 @@ pub(crate) async fn run(
             }
             join_all(resizes).await;
             let changed =
-                async { tables.wait_for(|table| shares_in(table) != shares).await.is_ok() };
+                async { tables.wait_for(|table| shares_in(table) != current).await.is_ok() };
             tokio::select! {
                 biased;
                 () = host.registry.changed(seen) => {}

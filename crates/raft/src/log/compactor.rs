@@ -236,7 +236,8 @@ pub async fn run<M: StateMachine>(
     // Log size of the next check, while followers need the whole log.
     let mut next_check = 0;
     let mut trim_points = pin!(trim_points(&raft, &context, &backups, reserve(log_bytes)));
-    let budgeted = |live: u64| live.max(backups.as_live_bytes(&log));
+    let budgeted =
+        |live: u64| live.max(backups.as_live_bytes(&log)).max(log.least_live_bytes(log_bytes));
     loop {
         let live = budgeted(machine.read().machine.live_bytes());
         if log.bytes() <= kept_max(log_bytes, live) {
@@ -423,6 +424,34 @@ mod tests {
                 assert_eq!(written, Ok(Ok(())), "wal: {wal}");
             }
             cluster.until("the log is compacted", |_| bytes() <= LOG_BYTES).await;
+            cluster.shutdown().await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_default_budget_on_disk_follows_the_slots_and_stops_no_write_when_it_falls() {
+        for (wal, snapshot_log_size, follows) in
+            [(true, 0, true), (true, 8 << 20, false), (false, 0, false)]
+        {
+            let settings = RaftSettings { snapshot_log_size, ..RaftSettings::default() };
+            let options = Options { settings, wal, bytes_max: 16 << 20, ..Options::default() };
+            let cluster = Cluster::with(options).await;
+            let (_, leader) = cluster.leader(&[]).await;
+            let set_shares = |shares| {
+                cluster.groups.values().for_each(|group| group.replica().set_slot_shares(shares));
+            };
+            set_shares(6);
+            tokio::time::sleep(2 * POLL_INTERVAL).await;
+            let value = "v".repeat(128 << 10);
+            for _ in 0..8 * 30 {
+                put(&leader, "key", &value).await.unwrap();
+            }
+            let bytes = || leader.replica().progress().log_bytes;
+            assert_eq!(bytes() > 30 << 20, follows, "{} bytes of log", bytes());
+            set_shares(1);
+            let written = tokio::time::timeout(POLL_INTERVAL / 10, put(&leader, "key", "v")).await;
+            assert_eq!(written, Ok(Ok(())));
+            cluster.until("the log is compacted", |_| bytes() <= 9 << 20).await;
             cluster.shutdown().await;
         }
     }

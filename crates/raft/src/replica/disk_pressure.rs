@@ -327,8 +327,7 @@ impl<M: StateMachine> Replica<M> {
     /// The leader's bound of the log. While snapshots fail, only deletes can make them fit, so those may exceed it.
     /// Invariant: below `compactor::follower_max`.
     pub(super) fn log_bytes_max(&self, need: SpaceNeed) -> u64 {
-        let bytes =
-            compactor::leader_max(self.inner.settings.snapshot_log_size, self.budgeted_bytes());
+        let bytes = compactor::leader_max(self.inner.settings.log_bytes(1), self.budgeted_bytes());
         match need {
             SpaceNeed::Least if self.inner.builds.failing() => bytes + bytes / 8 * 3,
             SpaceNeed::Log if self.inner.builds.failing() => bytes + bytes / 4,

@@ -133,7 +133,7 @@ impl<M: StateMachine> Replica<M> {
     fn check_log_bound(&self) -> Result<(), PeerRefusal> {
         let (log, settings) = (&self.inner.log, &self.inner.settings);
         let held = log.bytes();
-        let bytes_max = compactor::follower_max(settings.snapshot_log_size, self.budgeted_bytes());
+        let bytes_max = compactor::follower_max(settings.log_bytes(1), self.budgeted_bytes());
         let can_shrink = || {
             log.committed().is_some_and(|id| id.index > log.purged_index())
                 || is_disabled(Safeguard::UncommittedLog)

@@ -12,6 +12,20 @@ impl LogStore {
         }
     }
 
+    /// A log in memory alone writes no snapshots, so it needs no larger budget.
+    pub(crate) fn set_least_budget(&self, bytes: u64) {
+        if self.is_durable() {
+            self.shared.least_budget.store(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// The live bytes that give the log its least budget, if that exceeds the `configured` one. As live bytes, a budget
+    /// that falls stops no writes before the log is compacted.
+    pub(crate) fn least_live_bytes(&self, configured: u64) -> u64 {
+        let least = self.shared.least_budget.load(Ordering::Relaxed);
+        if least > configured { 2 * least } else { 0 }
+    }
+
     pub(crate) fn has_tier(&self) -> bool {
         self.shared.spill.is_some()
     }
