@@ -18,7 +18,7 @@ const NO_QUORUM_MARGIN: Duration = Duration::from_millis(500);
 pub(crate) const NO_QUORUM_RETRY_AFTER: Duration = Duration::from_millis(1_000);
 
 /// The log budget of one of the default shards, unless `raft.snapshot_log_size` is set.
-const LOG_BYTES_DEFAULT: u64 = 8 << 20;
+pub const LOG_BYTES_DEFAULT: u64 = 8 << 20;
 
 /// A leader relies on no longer promise than this.
 const PROMISE_MAX: Duration = Duration::from_millis(1_000);
@@ -46,9 +46,10 @@ section! {
         ///
         /// Ongaro 2014, section 9.6.
         pre_vote: bool = true;
-        /// Log size at which a replica takes a snapshot and truncates its log: at least 1MiB. `0B` means 8MiB, and for a log
-        /// on disk that much for each sixth of the slots. If half of the replica's data is larger, that size applies
-        /// instead. With durability `memory`, a log that all replicas have applied shrinks to 1/64 of this setting.
+        /// Log size at which a replica takes a snapshot and truncates its log: at least 1MiB. `0B` means 8MiB. For a log
+        /// on disk, it means that much for each sixth of the slots, up to half of the shard's size limit. If half of the
+        /// replica's data is larger, that size applies instead. With durability `memory`, a log that all replicas have
+        /// applied shrinks to 1/64 of this setting.
         #[serde(with = "size")]
         snapshot_log_size: u64 = 0, 0..=1 << 40;
         /// Bytes per second for all snapshots that a node sends. A higher rate lets replicas catch up sooner, but slows

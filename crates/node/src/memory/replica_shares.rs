@@ -9,7 +9,8 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_controller::Controller;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::GroupId;
+use raftcache_core::types::{GroupId, ShardId};
+use raftcache_raft::settings::LOG_BYTES_DEFAULT;
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +34,7 @@ pub(crate) async fn run(
         loop {
             let (seen, groups) = (host.registry.change(), host.registry.all());
             let shares_in = |table: &RoutingTable| -> (Vec<usize>, Vec<usize>) {
-                let of = |shard| (table.local_shares(shard), table.slot_shares(shard));
+                let of = |shard| (table.local_shares(shard), log_shares(table, shard));
                 groups.iter().map(|(id, _)| id.shard().map_or((1, 1), of)).unzip()
             };
             let current = shares_in(&tables.borrow());
@@ -72,4 +73,10 @@ pub(crate) async fn run(
         }
     };
     cancel.run_until_cancelled(follow).await;
+}
+
+/// A full shard's log budget is half of its data. No other shard gets more, so a disk that fits a full cache has room.
+fn log_shares(table: &RoutingTable, shard: ShardId) -> usize {
+    let quota_bytes = table.shards.get(&shard).map_or(0, |of| of.quota.bytes_max);
+    table.slot_shares(shard).min((quota_bytes / 2 / LOG_BYTES_DEFAULT) as usize)
 }
