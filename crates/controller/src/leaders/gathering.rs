@@ -35,7 +35,7 @@ const HOLDING_SHARE: f64 = 0.5;
 /// Up to this share of the operations, the coordinator attracts no leader.
 const COORDINATED_SHARE: f64 = 0.1;
 /// The CPU use from which a node attracts no leader, and from which it holds none.
-const BUSY_PERCENT: u16 = 80;
+pub(super) const BUSY_PERCENT: u16 = 80;
 pub(super) const OVERLOADED_PERCENT: u16 = 90;
 
 /// A node's claim to the leader of one shard.

@@ -8,13 +8,13 @@ use raftcache_core::types::NodeId;
 use raftcache_service::hot_keys::{CountsByNode, HotView, RequestCounts};
 
 use crate::leaders::gathering::{
-    ATTRACTING_SHARE, RATE_MIN, all_operations, has_routing_clients, main_node, share,
+    ATTRACTING_SHARE, BUSY_PERCENT, RATE_MIN, all_operations, has_routing_clients, main_node, share,
 };
 
 /// Operations a second that bring the leaders together. Below it, few writes would share a beat. They stay from `RATE_MIN` on.
 const HEAVY_RATE_MIN: u64 = 5_000;
 /// The CPU use from which a node takes no leaders that are spread. It leaves room for their work below `OVERLOADED_PERCENT`.
-const SPARE_PERCENT: u16 = 55;
+const SPARE_PERCENT: u32 = 55;
 
 /// The load as if the clients of all nodes were at the leader of the lowest shard, so that the rules of `gathering` take
 /// the other leaders there, and hold them. A shard that one node attracts keeps its load. `None` if the leaders have no
@@ -27,11 +27,12 @@ pub(super) fn at_one_node(table: &RoutingTable, view: &HotView) -> Option<HotVie
     if !hosts_all || !is_spread || has_routing_clients(view) {
         return None;
     }
-    let rate_min = match placements().all(|of| preferred(of) == Some(host)) {
-        true => RATE_MIN,
-        false if view.nodes.get(&host)?.process.cpu_percent < SPARE_PERCENT => HEAVY_RATE_MIN,
-        false => return None,
-    };
+    let led = placements().filter(|of| preferred(of) == Some(host)).count();
+    let has_begun = led > placements().count().div_ceil(table.nodes.len());
+    if !has_begun && !may_begin(view, host) {
+        return None;
+    }
+    let rate_min = if has_begun { RATE_MIN } else { HEAVY_RATE_MIN };
     let is_heavy = |second: &CountsByNode| total(second).operations >= rate_min;
     let heavy_seconds = view.last_seconds.iter().take_while(|second| is_heavy(second));
     let last_seconds = Vec::from_iter(heavy_seconds.map(|it| [(host, total(it))].into()));
@@ -48,6 +49,17 @@ pub(super) fn at_one_node(table: &RoutingTable, view: &HotView) -> Option<HotVie
     let follower_reads = view.nodes.values().map(|of| of.mix.follower_reads);
     nodes.get_mut(&host)?.mix.follower_reads = follower_reads.fold(0, u64::saturating_add);
     Some(HotView { nodes, shards: view.shards.clone(), last_seconds, ..HotView::default() })
+}
+
+/// Whether `host` has clients of its own, and CPU time for the work of all leaders. Their applies and scripts are measured.
+fn may_begin(view: &HotView, host: NodeId) -> bool {
+    let Some(own) = view.nodes.get(&host) else { return false };
+    let others = view.nodes.iter().filter(|(node, _)| **node != host);
+    let applying: u32 = others.map(|(_, of)| u32::from(of.process.apply_percent_total)).sum();
+    let cpu_percent = u32::from(own.process.cpu_percent);
+    cpu_percent < SPARE_PERCENT
+        && cpu_percent + applying / u32::from(own.process.cores.max(1)) < u32::from(BUSY_PERCENT)
+        && own.spans.operations >= all_operations(view) / (2 * view.nodes.len() as u64)
 }
 
 fn preferred(placement: &ShardPlacement) -> Option<NodeId> {

@@ -164,7 +164,9 @@ fn heavy_load_at_all_nodes_brings_the_leaders_together_until_an_overload() {
 #[test]
 fn leaders_stay_spread_if_one_node_would_gain_nothing_or_cannot_take_them() {
     assert_eq!(Scene::new(6).first_moves_under([1_650; 3], 0), None, "light load");
-    let obstacles: [fn(&mut Scene); 5] = [
+    assert_eq!(Scene::new(6).first_moves_under([0, 4_000, 4_000], 0), None, "all forwarded");
+    let obstacles: [fn(&mut Scene); 6] = [
+        |it| it.view.nodes.entry(NodeId(1)).or_default().process.apply_percent_total = 80,
         |it| it.table.balancing.keeps_leaders_spread = true,
         |it| entry_node(it).process.cpu_percent = 55,
         |it| it.view.nodes.entry(NodeId(1)).or_default().mix.follower_reads = 5_000,
@@ -177,6 +179,15 @@ fn leaders_stay_spread_if_one_node_would_gain_nothing_or_cannot_take_them() {
         assert_eq!(scene.first_moves_under([3_000; 3], 0), None, "{at}");
         assert_eq!(scene.run(600, &[1_500; 6]), [], "{at}");
     }
+}
+
+#[test]
+fn leaders_that_have_begun_to_come_together_do_not_return() {
+    let mut scene = Scene::new(6);
+    scene.add_second([1_800; 3], 0);
+    assert_eq!(scene.run(30, &[900; 6]), [(1, 0)]);
+    entry_node(&mut scene).process.cpu_percent = 85;
+    assert_eq!(scene.run(3_600, &[900; 6]), []);
 }
 
 #[test]
