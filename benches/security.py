@@ -17,6 +17,8 @@ from local_cluster import TURN_S, LocalCluster, bench, output, running
 
 ROUNDS = 5
 HANDSHAKES = 2_000
+# Otherwise the slots of one cluster could gather before those of the other.
+SPREAD = "cluster.shards=6"
 
 
 def shake_hands(port: int, ca: str) -> int:
@@ -65,8 +67,8 @@ def main(binary: str) -> None:
             users.write("user default off\nuser app on >bench ~other:* ~?* +@read +@write +cluster +info +ping -keys\n")
         ca = f"{files}/ca.crt"
         settings = [f"tls.ca={ca}", f"tls.cert={files}/node.crt", f"tls.key={files}/node.key", f"auth.acl_file={files}/users"]
-        with running(binary, settings, [f"--cacert={ca}", "--user=app", "--password=bench"]) as secured:
-            with running(binary) as plain:
+        with running(binary, [SPREAD, *settings], [f"--cacert={ca}", "--user=app", "--password=bench"]) as secured:
+            with running(binary, [SPREAD]) as plain:
                 compare_throughput(binary, (plain, secured))
             compare_latency(binary, secured, ca)
 
