@@ -3,6 +3,8 @@
 //! Such clients have most of their requests forwarded, wherever the leaders are. Leaders on one node share one beat, so
 //! the cluster needs fewer flushes and messages for each write. That pays as long as this node has CPU time to spare.
 
+use std::cmp::Reverse;
+
 use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::types::NodeId;
 use raftcache_service::hot_keys::{CountsByNode, HotView, RequestCounts};
@@ -16,19 +18,20 @@ const HEAVY_RATE_MIN: u64 = 5_000;
 /// The CPU use from which a node takes no leaders that are spread. It leaves room for their work below `OVERLOADED_PERCENT`.
 const SPARE_PERCENT: u32 = 55;
 
-/// The load as if the clients of all nodes were at the leader of the lowest shard, so that the rules of `gathering` take
+/// The load as if the clients of all nodes were at the node that leads most shards, so that the rules of `gathering` take
 /// the other leaders there, and hold them. A shard that one node attracts keeps its load. `None` if the leaders have no
 /// such reason to meet.
 pub(super) fn at_one_node(table: &RoutingTable, view: &HotView) -> Option<HotView> {
     let placements = || table.active_shards().filter_map(|shard| table.shards.get(&shard));
-    let host = preferred(placements().next()?)?;
+    let led = |node| placements().filter(|of| preferred(of) == Some(node)).count();
+    // A leader that has left an overloaded node must not draw the others after it.
+    let host = placements().filter_map(preferred).min_by_key(|node| Reverse(led(*node)))?;
     let hosts_all = placements().all(|of| of.replicas.iter().any(|placed| placed.node == host));
     let is_spread = !table.has_one_active_shard() && main_node(view).is_none();
     if !hosts_all || !is_spread || has_routing_clients(view) {
         return None;
     }
-    let led = placements().filter(|of| preferred(of) == Some(host)).count();
-    let has_begun = led > placements().count().div_ceil(table.nodes.len());
+    let has_begun = led(host) > placements().count().div_ceil(table.nodes.len());
     if !has_begun && !may_begin(view, host) {
         return None;
     }
