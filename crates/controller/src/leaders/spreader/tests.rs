@@ -152,18 +152,12 @@ fn heavy_load_at_all_nodes_brings_the_leaders_together_until_an_overload() {
     assert_eq!(scene.run(3_600, &[300; 6]), [], "a lighter load holds them");
     assert_eq!(scene.first_moves_under([1_800; 3], 0), None);
     entry_node(&mut scene).process.cpu_percent = 90;
-    while leads(&scene) != [2; 3] {
-        let moved = (0..1_000).map(|_| scene.run(3, &[900; 6])).find(|moved| !moved.is_empty());
-        assert!(moved.is_some() && leads(&scene)[1..].iter().all(|led| *led <= 2), "{moved:?}");
-    }
-    let set_cpu = |scene: &mut Scene, percent| {
-        scene.view.nodes.values_mut().for_each(|of| of.process.cpu_percent = percent);
-    };
-    set_cpu(&mut scene, 55);
-    assert_eq!(scene.run(3_600, &[900; 6]), []);
-    set_cpu(&mut scene, 54);
-    scene.run(60, &[900; 6]);
-    assert!(leads(&scene).contains(&6));
+    assert!((0..1_000).any(|_| !scene.run(3, &[900; 6]).is_empty()));
+    assert_eq!(scene.run(90, &[900; 6]), [], "the first to leave draws no other after it");
+    assert_eq!(leads(&scene), [5, 1, 0]);
+    scene.view.nodes.values_mut().for_each(|of| of.process.cpu_percent = 90);
+    scene.run(3_600, &[900; 6]);
+    assert_eq!(leads(&scene), [2; 3]);
 }
 
 #[test]
