@@ -4,6 +4,7 @@
 //! the cluster needs fewer flushes and messages for each write. That pays as long as this node has CPU time to spare.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::types::NodeId;
@@ -23,15 +24,16 @@ const SPARE_PERCENT: u32 = 55;
 /// such reason to meet.
 pub(super) fn at_one_node(table: &RoutingTable, view: &HotView) -> Option<HotView> {
     let placements = || table.active_shards().filter_map(|shard| table.shards.get(&shard));
-    let led = |node| placements().filter(|of| preferred(of) == Some(node)).count();
+    let mut led = BTreeMap::<NodeId, usize>::new();
+    placements().filter_map(preferred).for_each(|node| *led.entry(node).or_default() += 1);
     // A leader that has left an overloaded node must not draw the others after it.
-    let host = placements().filter_map(preferred).min_by_key(|node| Reverse(led(*node)))?;
+    let host = placements().filter_map(preferred).min_by_key(|node| Reverse(led[node]))?;
     let hosts_all = placements().all(|of| of.replicas.iter().any(|placed| placed.node == host));
     let is_spread = !table.has_one_active_shard() && main_node(view).is_none();
     if !hosts_all || !is_spread || has_routing_clients(view) {
         return None;
     }
-    let has_begun = led(host) > placements().count().div_ceil(table.nodes.len());
+    let has_begun = led[&host] > placements().count().div_ceil(table.nodes.len());
     if !has_begun && !may_begin(view, host) {
         return None;
     }
