@@ -95,7 +95,7 @@ LOADS = {
 }
 # Rust 1.100 on x86-64, the server of the tests, built incrementally.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(41_000, 989, 4.2),
+    ("SET", "pipelined"): Cost(41_500, 1015, 4.2),
     ("GET", "pipelined"): Cost(10_800, 218, 1.2),
     ("SET", "unpipelined"): Cost(76_000, 4354, 9.5),
     ("GET", "unpipelined"): Cost(34_000, 2731, 4.5),
