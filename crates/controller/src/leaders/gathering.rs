@@ -32,8 +32,6 @@ const DECAY: f64 = 0.9;
 /// The share of a shard's operations that attracts its leader, and the share that holds it.
 pub(super) const ATTRACTING_SHARE: f64 = 2.0 / 3.0;
 const HOLDING_SHARE: f64 = 0.5;
-/// Up to this share of the operations, the coordinator attracts no leader.
-const COORDINATED_SHARE: f64 = 0.1;
 /// The CPU use from which a node attracts no leader, and from which it holds none.
 pub(super) const BUSY_PERCENT: u16 = 80;
 pub(super) const OVERLOADED_PERCENT: u16 = 90;
@@ -174,45 +172,6 @@ pub(super) fn are_clients_plain(table: &RoutingTable, view: &HotView) -> bool {
     table.has_one_active_shard() || !has_routing_clients(view)
 }
 
-/// The load as the leaders receive it: an operation that spans shards comes from the coordinator's node. The lowest shard
-/// keeps its clients' load, because its leader is the coordinator. `None` if few operations span shards.
-pub(crate) fn through_coordinator(table: &RoutingTable, view: &HotView) -> Option<HotView> {
-    let coordinated =
-        view.nodes.values().map(|of| of.spans.coordinated).fold(0, u64::saturating_add);
-    let is_rare = coordinated as f64 <= all_operations(view) as f64 * COORDINATED_SHARE;
-    if is_rare || table.layout.home.is_some() {
-        return None;
-    }
-    let (&lowest, placement) = table.shards.first_key_value()?;
-    let leader = placement.replicas.first()?.node;
-    let main = main_node(view);
-    // Leaders that went to a coordinator that is about to move would stay behind until they have cooled down.
-    let attracts = |(node, of): &(&NodeId, &NodeActivity)| {
-        wants_leaders(table, main, **node, of)
-            && share(view, of, lowest) >= ATTRACTING_SHARE
-            && table.may_gather_leader(lowest, leader, **node)
-    };
-    let coordinator = view.nodes.iter().find(attracts).map_or(leader, |(node, _)| *node);
-    let mut nodes = view.nodes.clone();
-    let mut shards = view.shards.clone();
-    for &shard in table.shards.keys().skip(1) {
-        let mut moved = 0_u64;
-        for of in nodes.values_mut() {
-            let Some(rate) = of.shards.get_mut(&shard) else { continue };
-            let spanning = rate.saturating_mul(of.spans.coordinated) / of.spans.operations.max(1);
-            moved = moved.saturating_add(spanning.min(*rate));
-            *rate = rate.saturating_sub(spanning);
-        }
-        // No sample shows the keys that scripts do not declare.
-        let unseen = (coordinated / table.shards.len() as u64).saturating_sub(moved);
-        let total = shards.entry(shard).or_default();
-        *total = total.saturating_add(unseen);
-        let rate = nodes.get_mut(&coordinator)?.shards.entry(shard).or_default();
-        *rate = rate.saturating_add(moved + unseen);
-    }
-    Some(HotView { nodes, shards, ..HotView::default() })
-}
-
 /// The node that receives two thirds of all operations, unless they are very few.
 pub(super) fn main_node(view: &HotView) -> Option<NodeId> {
     let all = all_operations(view);
@@ -226,7 +185,7 @@ pub(super) fn all_operations(view: &HotView) -> u64 {
 }
 
 /// Reads from a follower's copy are not forwarded, and their clients would avoid the new leader again.
-fn wants_leaders(
+pub(super) fn wants_leaders(
     table: &RoutingTable,
     main: Option<NodeId>,
     node: NodeId,

@@ -13,7 +13,7 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
-use crate::leaders::spreader::{LeaderMove, LoadSpreader, READING_INTERVAL};
+use crate::leaders::spreader::{LeaderMove, LoadSpreader, READING_INTERVAL, Reading};
 use crate::timing::REPORT_TIMEOUT;
 
 /// Runs until cancelled. `master` gives the node that Sentinels or a load balancer send clients to.
@@ -49,11 +49,8 @@ pub fn run(
                     continue;
                 }
                 let (table, view) = (Arc::clone(&tables.borrow()), hot_keys.view());
-                let due = match spreader.first_move(&table, &view) {
-                    None if is_reading => spreader.observe(now(), &table, &view, master()),
-                    first => first,
-                };
-                if let Some(due) = due {
+                let reading = is_reading.then(|| Reading { now: now(), master: master() });
+                if let Some(due) = spreader.next_move(&table, &view, reading) {
                     propose_move(&controller, due, &metrics).await;
                 }
             }

@@ -12,8 +12,8 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{NodeId, ShardId};
 use raftcache_service::hot_keys::HotView;
 
-use crate::leaders::gathering::{LeaderGatherer, first_move, through_coordinator};
-use crate::leaders::together::at_one_node;
+use crate::leaders::counted_load::CountedLoad;
+use crate::leaders::gathering::{LeaderGatherer, first_move};
 use crate::safeguards::ControllerSafeguards as _;
 
 /// The time that the rates of a `HotView` cover.
@@ -39,6 +39,14 @@ pub(super) struct LeaderMove {
     pub(super) gathers: bool,
 }
 
+/// One is taken in each `READING_INTERVAL`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) now: Instant,
+    /// The node that Sentinels or a load balancer send clients to.
+    pub(super) master: Option<NodeId>,
+}
+
 /// Decides from the recent load.
 #[derive(Default)]
 pub(super) struct LoadSpreader {
@@ -60,18 +68,25 @@ impl LoadSpreader {
         self.gatherer.forget_load();
     }
 
-    /// Needs no series of readings. It starts no cool-down, or a burst at one node would keep a leader from its lasting
-    /// clients at another.
-    pub(super) fn first_move(
+    /// The move that is due. Only a `reading` counts for the rules that need a series of them.
+    pub(super) fn next_move(
         &mut self,
         table: &RoutingTable,
         view: &HotView,
+        reading: Option<Reading>,
     ) -> Option<LeaderMove> {
-        if !may_move_leaders(table, view) {
+        let Some(load) = CountedLoad::new(table, view) else {
+            if reading.is_some() {
+                self.forget_load();
+            }
             return None;
-        }
-        let together = at_one_node(table, view);
-        let view = together.as_ref().unwrap_or(view);
+        };
+        self.first_move(table, &load.view).or_else(|| self.observe(table, &load, reading?))
+    }
+
+    /// Needs no series of readings. It starts no cool-down, or a burst at one node would keep a leader from its lasting
+    /// clients at another.
+    fn first_move(&mut self, table: &RoutingTable, view: &HotView) -> Option<LeaderMove> {
         self.moved.retain(|shard| table.shards.contains_key(shard));
         let (shard, from, to) = first_move(table, view, |shard| self.moved.contains(&shard))?;
         self.moved.insert(shard);
@@ -79,22 +94,13 @@ impl LoadSpreader {
         Some(LeaderMove { shift: LeaderShift { shard, from, to, back: None }, gathers: true })
     }
 
-    /// Takes one reading, and returns the move that is due.
-    pub(super) fn observe(
+    fn observe(
         &mut self,
-        now: Instant,
         table: &RoutingTable,
-        view: &HotView,
-        master: Option<NodeId>,
+        load: &CountedLoad<'_>,
+        Reading { now, master }: Reading,
     ) -> Option<LeaderMove> {
-        if !may_move_leaders(table, view) {
-            self.forget_load();
-            return None;
-        }
-        let coordinated = through_coordinator(table, view);
-        let view = coordinated.as_ref().unwrap_or(view);
-        let together = at_one_node(table, view);
-        let view = together.as_ref().unwrap_or(view);
+        let view = &*load.view;
         self.cooling_until
             .retain(|_, until| now < *until && !is_disabled(Safeguard::LeaderCooldown));
         self.held_until.retain(|_, until| now < *until);
@@ -106,7 +112,7 @@ impl LoadSpreader {
                 .extend(held.map(|shard| (shard, now + READING_INTERVAL * WINDOW_READINGS)));
         }
         // Moving the coordinator spreads no load, because the other leaders would follow it.
-        if let Some(lowest) = table.shards.keys().next().filter(|_| coordinated.is_some()) {
+        if let Some(lowest) = table.shards.keys().next().filter(|_| load.is_coordinated) {
             self.held_until.insert(*lowest, now + READING_INTERVAL * WINDOW_READINGS);
         }
         let may_move = |shard| !self.cooling_until.contains_key(&shard);
@@ -164,10 +170,6 @@ impl LoadSpreader {
         }
         best
     }
-}
-
-fn may_move_leaders(table: &RoutingTable, view: &HotView) -> bool {
-    table.reaches_floor() && is_settled(table) && view.missing_nodes.is_empty()
 }
 
 /// False while slots or replicas move, or a preferred leader may be unable to lead.

@@ -22,7 +22,7 @@ const TOP_ROWS_MAX: usize = 16;
 const LAG: Duration = Duration::from_secs(PERIODS as u64 + 2);
 
 /// The cluster's load as one node sees it. Rates are per second, and each list has the busiest first.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct HotView {
     pub requests: u64,
     /// The threshold in force.

@@ -48,7 +48,8 @@ impl Scene {
         let mut moved = Vec::new();
         for _ in 0..seconds / READING_INTERVAL.as_secs() {
             self.time += READING_INTERVAL;
-            let due = self.spreader.observe(self.time, &self.table, &self.view, self.master);
+            let reading = Reading { now: self.time, master: self.master };
+            let due = self.spreader.next_move(&self.table, &self.view, Some(reading));
             moved.extend(due.into_iter().flat_map(|due| self.apply(due)));
         }
         moved
@@ -80,7 +81,7 @@ impl Scene {
 
     fn first_moves(&mut self) -> Vec<(u16, u64)> {
         let mut moved = Vec::new();
-        while let Some(due) = self.spreader.first_move(&self.table, &self.view) {
+        while let Some(due) = self.spreader.next_move(&self.table, &self.view, None) {
             moved.extend(self.apply(due));
         }
         moved
