@@ -309,7 +309,7 @@ impl<M: StateMachine> Replica<M> {
         let cancel = inner.cancel.clone();
         let (raft, context, machine) =
             (inner.raft.clone(), inner.context.clone(), Arc::clone(&inner.machine));
-        let (log_bytes, builds) = (inner.settings.log_bytes(1), Arc::clone(&inner.builds));
+        let (log_bytes, builds) = (inner.settings.log_bytes(), Arc::clone(&inner.builds));
         let readers = Arc::clone(&inner.metrics.backup_readers);
         let backups = BackupRetention { readers, shard: inner.key.group.shard() };
         inner.tasks.spawn(task::inherited("compactor", async move {
@@ -370,8 +370,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Sizes the log on disk for the writes of so many default shards (`RoutingTable::slot_shares`).
-    pub fn set_slot_shares(&self, shares: usize) {
-        self.inner.log.set_least_budget(self.inner.settings.log_bytes(shares));
+    pub fn set_slot_shares(&self, shares: usize, quota_bytes: u64) {
+        let bytes = self.inner.settings.log_bytes_for_slots(shares, quota_bytes);
+        self.inner.log.set_slots_budget(bytes);
     }
 
     pub fn settings(&self) -> &RaftSettings {

@@ -18,7 +18,7 @@ const NO_QUORUM_MARGIN: Duration = Duration::from_millis(500);
 pub(crate) const NO_QUORUM_RETRY_AFTER: Duration = Duration::from_millis(1_000);
 
 /// The log budget of one of the default shards, unless `raft.snapshot_log_size` is set.
-pub const LOG_BYTES_DEFAULT: u64 = 8 << 20;
+const LOG_BYTES_DEFAULT: u64 = 8 << 20;
 
 /// A leader relies on no longer promise than this.
 const PROMISE_MAX: Duration = Duration::from_millis(1_000);
@@ -95,13 +95,18 @@ section! {
 }
 
 impl RaftSettings {
-    /// The least budget of a log whose shard has the slots of so many default shards. A snapshot writes the whole shard, so
+    /// The budget of a log whose shard is small.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        if self.snapshot_log_size == 0 { LOG_BYTES_DEFAULT } else { self.snapshot_log_size }
+    }
+
+    /// The larger budget of a shard with the slots of several default shards, or 0. A snapshot writes the whole shard, so
     /// with the budget of one, a shard that takes the writes of six would write six times as many snapshots.
-    pub(crate) fn log_bytes(&self, slot_shares: usize) -> u64 {
-        match self.snapshot_log_size {
-            0 => LOG_BYTES_DEFAULT * slot_shares.max(1) as u64,
-            bytes => bytes,
-        }
+    ///
+    /// A full shard's budget is half of its quota. No shard gets more, so a disk that fits a full cache has room.
+    pub(crate) fn log_bytes_for_slots(&self, slot_shares: usize, quota_bytes: u64) -> u64 {
+        let shares = (slot_shares as u64).min(quota_bytes / 2 / LOG_BYTES_DEFAULT);
+        if self.snapshot_log_size == 0 && shares > 1 { shares * LOG_BYTES_DEFAULT } else { 0 }
     }
 
     /// How long operations may wait in a queue before some are refused.

@@ -7,7 +7,7 @@
 //! The source reports the bytes, because one hash tag can hold most of a shard. Each shard may fill one step, however
 //! few slots it has. So writers can take a full cache above its size by up to a step for each shard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,12 @@ impl SourceBytes {
 /// `bytes * part / whole`, for a `part` of at most `whole`.
 fn part_of(bytes: u64, part: u64, whole: u64) -> u64 {
     (u128::from(bytes) * u128::from(part) / u128::from(whole.max(1))) as u64
+}
+
+/// How many of so many equal `shards` have `slots` together; at least 1.
+fn stands_for(slots: usize, shards: usize) -> usize {
+    let all = usize::from(SLOTS);
+    ((shards * slots + all / 2) / all).max(1)
 }
 
 impl RoutingTable {
@@ -77,18 +83,18 @@ impl RoutingTable {
         match usize::from(self.eviction.budget.gathered_shards) {
             0 => 1,
             _ if self.is_empty_shard(shard) => 0,
-            shards => self.stands_for(shard, shards),
+            shards => stands_for(self.slot_count(shard), shards),
         }
     }
 
-    /// How many of the default shards have as many slots as this one; at least 1.
-    pub fn slot_shares(&self, shard: ShardId) -> usize {
-        self.stands_for(shard, SHARDS_DEFAULT.into())
-    }
-
-    fn stands_for(&self, shard: ShardId, shards: usize) -> usize {
-        let all = usize::from(SLOTS);
-        ((shards * self.slot_count(shard) + all / 2) / all).max(1)
+    /// For each shard with slots, how many of the default shards have as many; at least 1.
+    pub fn slot_shares(&self) -> BTreeMap<ShardId, usize> {
+        let mut counts = BTreeMap::<ShardId, usize>::new();
+        for run in self.slots.chunk_by(PartialEq::eq) {
+            *counts.entry(run[0]).or_default() += run.len();
+        }
+        counts.values_mut().for_each(|count| *count = stands_for(*count, SHARDS_DEFAULT.into()));
+        counts
     }
 
     pub(super) fn slot_count(&self, shard: ShardId) -> usize {

@@ -9,8 +9,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_controller::Controller;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, ShardId};
-use raftcache_raft::settings::LOG_BYTES_DEFAULT;
+use raftcache_core::types::GroupId;
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
@@ -33,14 +32,19 @@ pub(crate) async fn run(
         let mut drained_at = BTreeMap::<GroupId, Instant>::new();
         loop {
             let (seen, groups) = (host.registry.change(), host.registry.all());
-            let shares_in = |table: &RoutingTable| -> (Vec<usize>, Vec<usize>) {
-                let of = |shard| (table.local_shares(shard), log_shares(table, shard));
-                groups.iter().map(|(id, _)| id.shard().map_or((1, 1), of)).unzip()
+            let shares_in = |table: &RoutingTable| -> (Vec<usize>, Vec<(usize, u64)>) {
+                let slot_shares = table.slot_shares();
+                let of = |shard| {
+                    let quota_bytes = table.shards.get(&shard).map_or(0, |of| of.quota.bytes_max);
+                    let for_log = slot_shares.get(&shard).map_or((1, 0), |it| (*it, quota_bytes));
+                    (table.local_shares(shard), for_log)
+                };
+                groups.iter().map(|(id, _)| id.shard().map_or((1, (1, 0)), of)).unzip()
             };
             let current = shares_in(&tables.borrow());
-            let (shares, slot_shares) = &current;
-            for ((_, group), shares) in groups.iter().zip(slot_shares) {
-                group.replica().set_slot_shares(*shares);
+            let (shares, for_logs) = &current;
+            for ((_, group), (slot_shares, quota_bytes)) in groups.iter().zip(for_logs) {
+                group.replica().set_slot_shares(*slot_shares, *quota_bytes);
             }
             let (at, before) = (now(), std::mem::take(&mut drained_at));
             let mut ring_shares = shares.clone();
@@ -73,10 +77,4 @@ pub(crate) async fn run(
         }
     };
     cancel.run_until_cancelled(follow).await;
-}
-
-/// A full shard's log budget is half of its data. No other shard gets more, so a disk that fits a full cache has room.
-fn log_shares(table: &RoutingTable, shard: ShardId) -> usize {
-    let quota_bytes = table.shards.get(&shard).map_or(0, |of| of.quota.bytes_max);
-    table.slot_shares(shard).min((quota_bytes / 2 / LOG_BYTES_DEFAULT) as usize)
 }

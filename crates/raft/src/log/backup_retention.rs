@@ -32,9 +32,9 @@ impl BackupRetention {
         }
     }
 
-    /// The live bytes that give the log a budget whose kept half has the unstored entries.
-    pub(super) fn as_live_bytes(&self, log: &LogStore) -> u64 {
-        4 * log.bytes_after(self.stored_index(log)).min(UNSTORED_BYTES_MAX)
+    /// The budget whose kept half has the unstored entries.
+    pub(super) fn wanted_budget(&self, log: &LogStore) -> u64 {
+        2 * log.bytes_after(self.stored_index(log)).min(UNSTORED_BYTES_MAX)
     }
 
     /// The highest index that a log above its budget may purge. A backup that needs more than `bytes_max` loses entries.

@@ -56,40 +56,29 @@ const TRIM_STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Longest time between two checks of the log's size.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Budgets at which a leader proposes no more, and at which a follower takes no more.
+/// Budgets at which a leader proposes no more: a snapshot takes its time, and entries come faster than it is written.
+/// Writes wait in their queue, whose callers have deadlines (INV-8).
 pub const LEADER_BUDGETS: u64 = 2;
+/// Budgets at which a follower takes no more entries: its own snapshots may be slower than its leader's. More than a
+/// leader's bound, so that equal replicas meet the leader's first.
 pub const FOLLOWER_BUDGETS: u64 = 3;
 
-/// Bytes of log that start a snapshot, of a machine that holds `live` bytes.
-pub fn budget(snapshot_log_bytes: u64, live: u64) -> u64 {
-    snapshot_log_bytes.max(live / 2)
+/// Bytes of log that start a snapshot.
+fn budget(log: &LogStore, configured: u64, wanted: u64) -> u64 {
+    log.base_budget(configured).max(log.granted_budget(wanted))
 }
 
-/// Bytes of log at which a leader proposes no more: a snapshot takes its time, and entries come
-/// faster than it is written. Writes wait in their queue, whose callers have deadlines (INV-8).
-pub fn leader_max(snapshot_log_bytes: u64, live: u64) -> u64 {
-    LEADER_BUDGETS * budget(snapshot_log_bytes, live)
+/// Bytes of log up to which a leader retains entries for followers that catch up from a snapshot. Less than the
+/// leader's bound, so that writes never wait for a follower.
+fn kept_max(budget: u64) -> u64 {
+    LEADER_BUDGETS * budget / 8 * 7
 }
 
-/// Bytes of log up to which a leader retains entries for followers that catch up from a snapshot. Less than
-/// `leader_max`, so that writes never wait for a follower.
-fn kept_max(snapshot_log_bytes: u64, live: u64) -> u64 {
-    leader_max(snapshot_log_bytes, live) / 8 * 7
-}
-
-/// Bytes of log at which a follower takes no more entries: its own snapshots may be slower than
-/// its leader's. More than a leader's bound, so that equal replicas meet the leader's first.
-pub fn follower_max(snapshot_log_bytes: u64, live: u64) -> u64 {
-    FOLLOWER_BUDGETS * budget(snapshot_log_bytes, live)
-}
-
-/// The budget and `kept_max` of a log. If it fills its memory while the tier takes no writes, only a purge makes room.
-fn thresholds(log: &LogStore, snapshot_log_bytes: u64, live: u64) -> (u64, u64) {
-    let (base, live) = (log.base_budget(snapshot_log_bytes), log.budgeted_bytes(live));
-    let threshold = budget(base, live);
+/// The threshold and `kept_max` of a log. If it fills its memory while the tier takes no writes, only a purge makes room.
+fn thresholds(log: &LogStore, budget: u64) -> (u64, u64) {
     match log.budget_without_tier().filter(|_| log.exceeds_memory(LEADER_BUDGETS)) {
-        Some(in_memory) => (threshold.min(in_memory), 0),
-        None => (threshold, kept_max(base, live)),
+        Some(in_memory) => (budget.min(in_memory), 0),
+        None => (budget, kept_max(budget)),
     }
 }
 
@@ -236,14 +225,13 @@ pub async fn run<M: StateMachine>(
     // Log size of the next check, while followers need the whole log.
     let mut next_check = 0;
     let mut trim_points = pin!(trim_points(&raft, &context, &backups, reserve(log_bytes)));
-    let budgeted =
-        |live: u64| live.max(backups.as_live_bytes(&log)).max(log.least_live_bytes(log_bytes));
+    let wanted_budget = |live: u64| log.wanted_budget(live).max(backups.wanted_budget(&log));
     loop {
-        let live = budgeted(machine.read().machine.live_bytes());
-        if log.bytes() <= kept_max(log_bytes, live) {
-            builds.compacted_for_bytes.store(live, Ordering::Relaxed);
+        let wanted = wanted_budget(machine.live_bytes());
+        if log.bytes() <= kept_max(log_bytes.max(wanted)) {
+            builds.compacted_for_budget.store(wanted, Ordering::Relaxed);
         }
-        let due = budget(log.base_budget(log_bytes), log.budgeted_bytes(live));
+        let due = budget(&log, log_bytes, wanted);
         let due = due.min(log.early_purge_bytes().unwrap_or(due));
         // Polls too: a full log grows no more, and its entries may be applied only later.
         let trim_point = tokio::select! {
@@ -263,11 +251,11 @@ pub async fn run<M: StateMachine>(
         if let Some(index) = trim_point.filter(|index| *index > log.purged_index()) {
             trim(&raft, log.purged_index(), index, &builds).await?;
         }
-        let (live, applied) =
-            (budgeted(machine.live_bytes()), machine.applied().map(|id| id.index));
+        let (live, applied) = (machine.live_bytes(), machine.applied().map(|id| id.index));
         let limits = (applied, backups.stored_index(&log));
         next_check = purge_early(&raft, &context, limits, &builds).await?;
-        let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
+        let (threshold, kept_max) = thresholds(&log, budget(&log, log_bytes, wanted_budget(live)));
+        let bytes = log.bytes();
         purger.set_urgent(bytes > threshold.max(kept_max));
         if bytes <= threshold {
             continue;
@@ -438,7 +426,8 @@ mod tests {
             let cluster = Cluster::with(options).await;
             let (_, leader) = cluster.leader(&[]).await;
             let set_shares = |shares| {
-                cluster.groups.values().for_each(|group| group.replica().set_slot_shares(shares));
+                let replicas = cluster.groups.values().map(|group| group.replica());
+                replicas.for_each(|replica| replica.set_slot_shares(shares, 1 << 30));
             };
             set_shares(6);
             tokio::time::sleep(2 * POLL_INTERVAL).await;

@@ -325,9 +325,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The leader's bound of the log. While snapshots fail, only deletes can make them fit, so those may exceed it.
-    /// Invariant: below `compactor::follower_max`.
+    /// Invariant: below the follower's bound.
     pub(super) fn log_bytes_max(&self, need: SpaceNeed) -> u64 {
-        let bytes = compactor::leader_max(self.inner.settings.log_bytes(1), self.budgeted_bytes());
+        let bytes = compactor::LEADER_BUDGETS * self.log_budget();
         match need {
             SpaceNeed::Least if self.inner.builds.failing() => bytes + bytes / 8 * 3,
             SpaceNeed::Log if self.inner.builds.failing() => bytes + bytes / 4,

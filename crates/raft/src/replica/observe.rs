@@ -241,9 +241,11 @@ impl<M: StateMachine> Replica<M> {
         self.inner.log.shrunk().await;
     }
 
-    pub(super) fn budgeted_bytes(&self) -> u64 {
-        let earlier = self.inner.builds.compacted_for_bytes.load(Ordering::Relaxed);
-        self.inner.log.budgeted_bytes(self.live_bytes().max(earlier))
+    /// The budget of which the log's bounds are multiples.
+    pub(super) fn log_budget(&self) -> u64 {
+        let (log, earlier) = (&self.inner.log, &self.inner.builds.compacted_for_budget);
+        let wanted = log.wanted_budget(self.live_bytes()).max(earlier.load(Ordering::Relaxed));
+        self.inner.settings.log_bytes().max(log.granted_budget(wanted))
     }
 
     /// Waits until more than `index` entries are applied; returns the applied index.

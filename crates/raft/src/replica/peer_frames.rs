@@ -131,9 +131,8 @@ impl<M: StateMachine> Replica<M> {
     /// A log of which nothing is committed takes entries all the same: no snapshot shortens it, and only an entry of a
     /// new leader commits or replaces its entries (Ongaro 2014, section 3.6.2). The leaders' own bound holds for it.
     fn check_log_bound(&self) -> Result<(), PeerRefusal> {
-        let (log, settings) = (&self.inner.log, &self.inner.settings);
-        let held = log.bytes();
-        let bytes_max = compactor::follower_max(settings.log_bytes(1), self.budgeted_bytes());
+        let log = &self.inner.log;
+        let (held, bytes_max) = (log.bytes(), compactor::FOLLOWER_BUDGETS * self.log_budget());
         let can_shrink = || {
             log.committed().is_some_and(|id| id.index > log.purged_index())
                 || is_disabled(Safeguard::UncommittedLog)

@@ -172,9 +172,9 @@ pub struct BuildStatus {
     pub(crate) low_space: parking_lot::Mutex<Option<LowSpace>>,
     /// Asks the compactor to replace the whole log by a snapshot.
     pub(crate) compaction_wanted: tokio::sync::Notify,
-    /// The live bytes for which the compactor last found the log small enough. A machine can shrink at once, as by a flush.
+    /// The wanted budget for which the compactor last found the log small enough. A machine can shrink at once, as by a flush.
     /// The bounds of its log then stay until it is compacted, or all writes would wait for that.
-    pub(crate) compacted_for_bytes: AtomicU64,
+    pub(crate) compacted_for_budget: AtomicU64,
     /// The compactor has done that, or failed.
     pub(crate) compaction_ended: tokio::sync::Notify,
     /// How long a walk takes under virtual time.

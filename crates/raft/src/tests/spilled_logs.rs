@@ -178,7 +178,7 @@ async fn a_long_log_is_read_into_the_tier_once_that_has_room() {
     disks.scratch.set_scratch_faults(ScratchFaults::default());
     let mut log = disks.open().await.unwrap();
     assert!(!log.exceeds_memory(1) && disks.values.live_bytes() >= 3_000_000);
-    assert_eq!(log.budgeted_bytes(1 << 40), TIER_BYTES / 4);
+    assert_eq!(log.granted_budget(1 << 40), TIER_BYTES / 8);
     assert_eq!(log.limited_get_log_entries(0, 60).await.unwrap(), model[..41], "2 MiB");
     let reads = Some(ErrorKind::Other);
     disks.scratch.set_scratch_faults(ScratchFaults { reads, ..ScratchFaults::default() });

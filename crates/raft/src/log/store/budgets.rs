@@ -13,27 +13,25 @@ impl LogStore {
     }
 
     /// A log in memory alone writes no snapshots, so it needs no larger budget.
-    pub(crate) fn set_least_budget(&self, bytes: u64) {
+    pub(crate) fn set_slots_budget(&self, bytes: u64) {
         if self.is_durable() {
-            self.shared.least_budget.store(bytes, Ordering::Relaxed);
+            self.shared.slots_budget.store(bytes, Ordering::Relaxed);
         }
     }
 
-    /// The live bytes that give the log its least budget, if that exceeds the `configured` one. As live bytes, a budget
-    /// that falls stops no writes before the log is compacted.
-    pub(crate) fn least_live_bytes(&self, configured: u64) -> u64 {
-        let least = self.shared.least_budget.load(Ordering::Relaxed);
-        if least > configured { 2 * least } else { 0 }
+    /// The budget that the shard's slots and its `live` bytes ask for.
+    pub(crate) fn wanted_budget(&self, live: u64) -> u64 {
+        self.shared.slots_budget.load(Ordering::Relaxed).max(live / 2)
     }
 
     pub(crate) fn has_tier(&self) -> bool {
         self.shared.spill.is_some()
     }
 
-    /// The part of a machine's `live` bytes that counts for `compactor::budget`, which is half of it.
-    pub(crate) fn budgeted_bytes(&self, live: u64) -> u64 {
-        let Some(spill) = &self.shared.spill else { return live };
-        live.min(2 * spill.budget_max(&self.shared.state.lock(), self.is_durable()))
+    /// The part of a `wanted` budget for which the tier has room.
+    pub(crate) fn granted_budget(&self, wanted: u64) -> u64 {
+        let Some(spill) = &self.shared.spill else { return wanted };
+        wanted.min(spill.budget_max(&self.shared.state.lock(), self.is_durable()))
     }
 
     /// Lowers `raft.snapshot_log_size` for a small tier. Logs that filled it would stop the writes, and so never grow

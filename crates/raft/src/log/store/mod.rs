@@ -50,7 +50,7 @@ struct LogShared {
     /// `None` for the controller, whose log is small.
     spill: Option<LogSpill>,
     /// The least budget of a durable log for its shard's slots, bytes.
-    least_budget: AtomicU64,
+    slots_budget: AtomicU64,
     /// Waited for by the compactor alone.
     grew: Notify,
     /// Bytes of entries above which `grew` is notified.
@@ -109,7 +109,7 @@ impl LogStore {
             timer: Arc::new(EntryTimer::new(wal.is_some())),
             wal,
             spill,
-            least_budget: AtomicU64::new(0),
+            slots_budget: AtomicU64::new(0),
             grew: Notify::new(),
             grown_bytes: AtomicU64::new(0),
             appended: Notify::new(),
