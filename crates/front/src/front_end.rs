@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::Either;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
 use raftcache_base::auth::User;
-use raftcache_base::byte_budget::ByteBudget;
 use raftcache_base::caller::delivery::Recipient;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
@@ -33,11 +32,12 @@ use tracing::{Instrument as _, Span};
 use crate::access::{Authorization, Sender};
 use crate::epilogue::Epilogue;
 use crate::metrics::FrontMetrics;
+use crate::overload_wait::{self, WaitRule, WaitingCalls};
 use crate::request_subject::RequestSubject;
 use crate::retry_hint::{RetryHint, keeps_short_hint};
 use crate::script_sender::name_script_sender;
 use crate::socket::activity::{Activity, LongCallPermit};
-use crate::{FrontLimits, heavy_polls, overload_wait};
+use crate::{FrontLimits, heavy_polls};
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
 /// true outcome.
@@ -58,8 +58,7 @@ pub struct FrontEnd {
     pub(crate) oversized: Arc<OversizedRequests>,
     pub(crate) spare: LargeRequestMemory,
     pub(crate) retry_hint: RetryHint,
-    /// The memory of the calls in `overload_wait`.
-    pub(crate) waiting_calls: ByteBudget,
+    pub(crate) waiting_calls: WaitingCalls,
     /// A Redis connection reserves its own memory, and counts its errors as it renders them.
     pub(crate) is_resp: bool,
     shedder: Option<Arc<Shedder>>,
@@ -93,8 +92,7 @@ pub struct RequestContext<'a> {
     pub recipient: Option<&'a Arc<Recipient>>,
     /// See `Demand::continues`.
     pub continues: bool,
-    /// The call of a gRPC library that has few attempts left. It waits while full queues refuse it.
-    pub waits_for_room: bool,
+    pub wait_rule: WaitRule,
     pub span: ShardSpan,
 }
 
@@ -247,7 +245,7 @@ impl FrontEnd {
         FrontEnd {
             shedder: service.shedder(),
             retry_hint: RetryHint::new(now()),
-            waiting_calls: ByteBudget::new(overload_wait::WAITING_BYTES_MAX),
+            waiting_calls: WaitingCalls::default(),
             tracer: service.tracer(),
             oversized: Arc::clone(&metrics.oversized),
             ledger: Arc::clone(&metrics.time_ledger),
@@ -291,7 +289,7 @@ impl FrontEnd {
             client: None,
             recipient: None,
             continues: false,
-            waits_for_room: false,
+            wait_rule: WaitRule::AmongFew,
             span: ShardSpan::default(),
         }
     }
@@ -351,8 +349,8 @@ impl FrontEnd {
         budget: &ReplyBudget,
     ) -> impl Future<Output = Result<Response, Error>> {
         // A recipient serves one run of a pop, unless the caller's id makes all runs one.
-        if call.waits_for_room && (call.recipient.is_none() || matches!(checked, Ok((_, Some(_)))))
-        {
+        let may_repeat = || call.recipient.is_none() || matches!(checked, Ok((_, Some(_))));
+        if call.wait_rule != WaitRule::Never && may_repeat() {
             return Either::Right(Box::pin(overload_wait::run(self, kind, checked, call, budget)));
         }
         Either::Left(self.run_from(now(), kind, checked, call, budget))

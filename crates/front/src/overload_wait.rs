@@ -1,41 +1,81 @@
 //! Lets a call wait at the node while full queues refuse it.
 //!
+//! A pool of a few hundred callers is no overload, even if its large values fill a queue: refusing it would only turn
+//! latency into errors. So the first `FEW_CALLS` wait, as Redis clients do, and only further ones are refused at once.
+//!
 //! A gRPC library makes at most five attempts, and the node's pushback replaces its backoff (gRFC A6). So a busy second
-//! would use up the attempts of a call that has 30 s. Its later attempts wait instead, as Redis clients do.
-//! A watch waits from its first attempt on, because all watches of a node that has died start again at once.
+//! would use up the attempts of a call that has 30 s. Its later attempts therefore wait beyond that number. So does a
+//! watch, because all watches of a node that has died start again at once.
 
 use std::time::Duration;
 
-use raftcache_base::byte_budget::ReservedBytes;
+use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::{Error, OperationKind, Outcome, RetryRule};
 use raftcache_service::Response;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::front_end::{Checked, FrontEnd, RequestContext};
 
 /// Memory of the waiting calls of a front end (INV-8). Further calls get their refusal.
-pub(crate) const WAITING_BYTES_MAX: usize = 32 << 20;
+const WAITING_BYTES_MAX: usize = 32 << 20;
 /// The task and the stream of a waiting call. So at most 4,096 wait.
 const CALL_BYTES: usize = 8 << 10;
+const FEW_CALLS: usize = 512;
 const BACKOFF: Backoff = Backoff::new(RETRY_AFTER, Duration::from_secs(1));
+
+/// Whether a call waits while full queues refuse it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WaitRule {
+    /// Its connection or its client repeats it.
+    Never,
+    AmongFew,
+    /// As long as the waiting calls have memory.
+    Always,
+}
+
+/// The bounds on the waiting calls of a front end.
+#[derive(Debug)]
+pub(crate) struct WaitingCalls {
+    pub(crate) memory: ByteBudget,
+    few: Semaphore,
+}
+
+impl Default for WaitingCalls {
+    fn default() -> Self {
+        WaitingCalls { memory: ByteBudget::new(WAITING_BYTES_MAX), few: Semaphore::new(FEW_CALLS) }
+    }
+}
 
 fn is_full_queue(error: &Error) -> bool {
     error.outcome() == Outcome::Rejected && error.reason.retry_rule() == Some(RetryRule::AfterPause)
 }
 
 /// The pauses of one call.
-pub(crate) struct OverloadWait {
+pub(crate) struct OverloadWait<'a> {
+    calls: &'a WaitingCalls,
     backoff: Backoff,
-    memory: ReservedBytes,
     request_bytes: usize,
+    /// From the first pause on.
+    place: Option<(ReservedBytes, Option<SemaphorePermit<'a>>)>,
 }
 
-impl OverloadWait {
-    pub(crate) fn new(front: &FrontEnd, request_bytes: usize) -> Self {
-        OverloadWait { backoff: BACKOFF, memory: front.waiting_calls.reservation(), request_bytes }
+impl<'a> OverloadWait<'a> {
+    pub(crate) fn new(front: &'a FrontEnd, request_bytes: usize) -> Self {
+        OverloadWait { calls: &front.waiting_calls, backoff: BACKOFF, request_bytes, place: None }
+    }
+
+    fn find_place(&self, rule: WaitRule) -> Option<(ReservedBytes, Option<SemaphorePermit<'a>>)> {
+        let permit = match rule {
+            WaitRule::Never => return None,
+            WaitRule::AmongFew => Some(self.calls.few.try_acquire().ok()?),
+            WaitRule::Always => None,
+        };
+        let mut memory = self.calls.memory.reservation();
+        memory.try_grow(CALL_BYTES + self.request_bytes).then_some((memory, permit))
     }
 
     /// Pauses after a refusal by a full queue, if the deadline allows. The call then arrives again.
@@ -48,12 +88,11 @@ impl OverloadWait {
         call: &mut RequestContext<'_>,
     ) -> Result<(), Error> {
         let pause = self.backoff.spread(rand::random());
-        let waits = is_full_queue(&error)
-            && now() + 2 * pause < call.deadline
-            && (self.memory.bytes() > 0 || self.memory.try_grow(CALL_BYTES + self.request_bytes));
-        if !waits {
+        if !is_full_queue(&error) || now() + 2 * pause >= call.deadline {
             return Err(error);
         }
+        let place = self.place.take().or_else(|| self.find_place(call.wait_rule));
+        self.place = Some(place.ok_or(error)?);
         tokio::time::sleep(pause).await;
         call.arrived = now();
         Ok(())

@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::FrontLimits;
 use crate::access::Sender;
 use crate::front_end::{FrontEnd, RequestContext};
-use crate::overload_wait::OverloadWait;
+use crate::overload_wait::{OverloadWait, WaitRule};
 use crate::socket::activity::Activity;
 use crate::validate::{self, invalid};
 
@@ -211,6 +211,7 @@ pub(crate) async fn open(
     mut call: RequestContext<'_>,
     activity: Option<Arc<Activity>>,
 ) -> Result<WatchMessages, Error> {
+    call.wait_rule = WaitRule::Always;
     let mut wait = OverloadWait::new(front, parameters.bytes());
     loop {
         let error = match try_open(front, parameters.clone(), call, activity.clone()).await {

@@ -21,6 +21,7 @@ use super::error_status::{self, PUSHBACK};
 use crate::front_end::Checked;
 use crate::generic_call::GenericCall;
 use crate::idempotency;
+use crate::overload_wait::WaitRule;
 
 /// Libraries add it to every attempt but the first.
 static PREVIOUS_ATTEMPTS: HeaderName = HeaderName::from_static("grpc-previous-rpc-attempts");
@@ -38,8 +39,9 @@ fn previous_attempts(headers: &HeaderMap) -> u32 {
     headers.get(&PREVIOUS_ATTEMPTS).map_or(0, |count| parse(count).unwrap_or(1))
 }
 
-pub(super) fn has_few_attempts_left(metadata: &MetadataMap) -> bool {
-    previous_attempts(metadata.as_ref()) >= ATTEMPTS_BEFORE_WAIT
+pub(super) fn wait_rule(metadata: &MetadataMap) -> WaitRule {
+    let is_late = previous_attempts(metadata.as_ref()) >= ATTEMPTS_BEFORE_WAIT;
+    if is_late { WaitRule::Always } else { WaitRule::AmongFew }
 }
 
 /// The outcome of all attempts of a write, of which the caller sees only the last (INV-5). Its refusal speaks for the others

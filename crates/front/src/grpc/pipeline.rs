@@ -24,6 +24,7 @@ use super::{error_status, fields};
 use crate::access::Sender;
 use crate::front_end::FrontEnd;
 use crate::idempotency::with_fingerprint;
+use crate::overload_wait::WaitRule;
 use crate::socket::activity::Activity;
 use crate::validate;
 
@@ -275,6 +276,7 @@ async fn answer(
     let sender =
         Sender { authorization: &caller.authorization, activity: caller.activity.as_deref() };
     let mut call = front.context(sender, arrived, timeout, caller.trace.as_deref());
+    call.wait_rule = WaitRule::Never;
     if let Some(stream_deadline) = stream_deadline {
         call.deadline = call.deadline.min(stream_deadline);
         call.is_default_deadline = false;

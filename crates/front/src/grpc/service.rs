@@ -19,7 +19,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::commands::transaction::CheckedMany;
 use super::commands::{KeyRequest, scan, transaction};
-use super::library_retries::{CallAttempt, early_status, has_few_attempts_left};
+use super::library_retries::{CallAttempt, early_status, wait_rule};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, fields, routing, stream_buffers, watch_rpc};
@@ -148,7 +148,7 @@ impl CacheGrpc {
         let activity = info.handle.as_ref().map(|handle| handle.0.as_ref());
         let sender = Sender { authorization: authorization(metadata.as_ref()), activity };
         let call = self.front.context(sender, info.arrived, info.timeout, traceparent(metadata));
-        RequestContext { waits_for_room: has_few_attempts_left(metadata), ..call }
+        RequestContext { wait_rule: wait_rule(metadata), ..call }
     }
 
     /// Checks, runs and translates one call.

@@ -22,6 +22,7 @@ use crate::front_end::{Checked, FrontEnd, RequestContext};
 use crate::grpc::commands::KeyRequest as _;
 use crate::grpc::error_status;
 use crate::grpc::service::head;
+use crate::overload_wait::WaitRule;
 use crate::testing::fake::{Fake, FrontEnds};
 
 fn get(key: &str) -> pb::GetRequest {
@@ -233,7 +234,7 @@ async fn failed(front: &FrontEnd, checked: Checked, timeout: Duration) -> Error 
         client: None,
         recipient: None,
         continues: false,
-        waits_for_room: false,
+        wait_rule: WaitRule::Never,
         is_default_deadline: false,
         span: Default::default(),
         activity: None,

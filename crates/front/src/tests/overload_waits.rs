@@ -16,6 +16,7 @@ use super::scripted::Scripted;
 use crate::FrontLimits;
 use crate::access::Sender;
 use crate::front_end::{FrontEnd, RequestContext};
+use crate::overload_wait::WaitRule;
 
 fn refusing(what: Resource) -> (Arc<Scripted>, FrontEnd) {
     let answer = Mutex::new(Some(Err(Error::exhausted(what, 1))));
@@ -25,11 +26,11 @@ fn refusing(what: Resource) -> (Arc<Scripted>, FrontEnd) {
 }
 
 /// The reason of the call's failure, and whether it has waited.
-async fn failure(front: &FrontEnd, waits_for_room: bool) -> (Reason, bool) {
+async fn failure(front: &FrontEnd, wait_rule: WaitRule) -> (Reason, bool) {
     let increment = Increment { key: Bytes::from_static(b"k"), delta: 1, new_ttl_ms: None };
     let operation = Operation::from(Command::Increment(increment));
     let call = front.context(Sender::default(), now(), Some(Duration::from_secs(5)), None);
-    let (call, budget) = (RequestContext { waits_for_room, ..call }, ReplyBudget::default());
+    let (call, budget) = (RequestContext { wait_rule, ..call }, ReplyBudget::default());
     let result = front.run(operation.kind(), Ok((operation, None)), call, &budget).await;
     assert!(now() < call.deadline);
     (result.unwrap_err().reason, now() > call.arrived)
@@ -38,16 +39,17 @@ async fn failure(front: &FrontEnd, waits_for_room: bool) -> (Reason, bool) {
 #[tokio::test(start_paused = true)]
 async fn a_call_waits_only_for_a_queue_and_only_if_it_may() {
     let cases = [
-        (Resource::AdmissionDelay, true, true),
-        (Resource::ShardDelay, true, true),
-        (Resource::ShardDelay, false, false),
-        (Resource::UserRate, true, false),
-        (Resource::DiskSpace, true, false),
+        (Resource::AdmissionDelay, WaitRule::Always, true),
+        (Resource::ShardDelay, WaitRule::Always, true),
+        (Resource::ShardDelay, WaitRule::AmongFew, true),
+        (Resource::ShardDelay, WaitRule::Never, false),
+        (Resource::UserRate, WaitRule::Always, false),
+        (Resource::DiskSpace, WaitRule::Always, false),
     ];
-    for (what, may_wait, waits) in cases {
+    for (what, rule, waits) in cases {
         let (_, front) = refusing(what);
         let refusal = Reason::ResourceExhausted { what, limit: 1 };
-        assert_eq!(failure(&front, may_wait).await, (refusal, waits));
+        assert_eq!(failure(&front, rule).await, (refusal, waits));
     }
 }
 
@@ -58,14 +60,16 @@ async fn a_waiting_call_gets_the_first_other_answer() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         *service.answer.lock() = Some(Err(Reason::Stopping.into()));
     };
-    assert_eq!(tokio::join!(failure(&front, true), stop).0, (Reason::Stopping, true));
+    assert_eq!(tokio::join!(failure(&front, WaitRule::AmongFew), stop).0, (Reason::Stopping, true));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_waiting_calls_are_bounded() {
     let (_, front) = refusing(Resource::ShardWrites);
-    let calls = (0..5_000).map(|_| Box::pin(failure(&front, true)));
-    let waited = join_all(calls).await.iter().filter(|(_, waited)| *waited).count();
-    assert!((4_000..=4_096).contains(&waited), "{waited}");
-    assert_eq!(front.waiting_calls.used(), 0);
+    for (rule, bounds) in [(WaitRule::AmongFew, 512..=512), (WaitRule::Always, 4_000..=4_096)] {
+        let calls = (0..5_000).map(|_| Box::pin(failure(&front, rule)));
+        let waited = join_all(calls).await.iter().filter(|(_, waited)| *waited).count();
+        assert!(bounds.contains(&waited), "{rule:?}: {waited}");
+        assert_eq!(front.waiting_calls.memory.used(), 0);
+    }
 }

@@ -18,6 +18,7 @@ use crate::FrontLimits;
 use crate::front_end::{FrontEnd, RequestContext};
 use crate::grpc::commands::KeyRequest as _;
 use crate::metrics::FrontMetrics;
+use crate::overload_wait::WaitRule;
 use crate::socket::activity::{Activity, ConnTimeouts};
 use crate::testing::fake::{Fake, FrontEnds, eventually};
 
@@ -181,7 +182,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             client: None,
             recipient: None,
             continues: false,
-            waits_for_room: false,
+            wait_rule: WaitRule::Never,
             is_default_deadline: false,
             span: Default::default(),
             activity: Some(&activity),

@@ -18,6 +18,7 @@ use crate::generic_call::deliver;
 use crate::grpc::commands::KeyRequest as _;
 use crate::grpc::commands::locks::check_lock;
 use crate::grpc::library_retries::CallAttempt;
+use crate::overload_wait::WaitRule;
 
 impl CacheGrpc {
     /// A caller that leaves drops this future, and with it the wait. A revocable lock that it is just taking is released.
@@ -83,7 +84,7 @@ impl CacheGrpc {
         let timeout = info.timeout.map(|timeout| timeout.saturating_sub(arrived - info.arrived));
         let info = CallInfo { arrived, timeout, ..info.clone() };
         // A refusal by a full queue would cost the waiter its place.
-        let call = RequestContext { waits_for_room: true, ..self.context(&info, metadata) };
+        let call = RequestContext { wait_rule: WaitRule::Always, ..self.context(&info, metadata) };
         let budget = ReplyBudget::default();
         match checked {
             // No lock waits for its reply to be written.

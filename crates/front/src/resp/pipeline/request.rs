@@ -16,6 +16,7 @@ use super::pop_delivery::{deliver, is_blocking};
 use super::request_length::{RequestLength, client_has_left};
 use crate::access::Authorization;
 use crate::front_end::RequestContext;
+use crate::overload_wait::WaitRule;
 use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::redirect::is_cluster_client;
 
@@ -213,7 +214,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             client: None,
             recipient: None,
             continues: false,
-            waits_for_room: false,
+            wait_rule: WaitRule::Never,
             is_default_deadline: true,
             span: if is_cluster_client(self.resp, self.session) {
                 ShardSpan::Never
