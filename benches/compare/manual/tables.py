@@ -4,6 +4,7 @@ import textwrap
 from collections.abc import Callable, Iterable
 from statistics import median
 
+from ..report import ratio_range
 from . import modules
 from .beside_valkey import ONE, SIX, VALKEY, WAITING
 from .results import Results, Row
@@ -72,7 +73,7 @@ def paired(corner: str, rows: dict[str, Row]) -> str:
     """The ratio is the median of the turns' ratios, which a drift of the machine changes less than a ratio of medians."""
     def cells(row: Row) -> list[str]:
         ratios = [own / other for own, other in zip(row[OURS], row[VALKEY], strict=True)]
-        return [_median(row[OURS]), _median(row[VALKEY]), f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"]
+        return [_median(row[OURS]), _median(row[VALKEY]), ratio_range(ratios)]
 
     return _table([corner, OURS, VALKEY, "ratio"], ([title, *cells(row)] for title, row in rows.items()))
 

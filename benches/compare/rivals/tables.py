@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from statistics import median
 
-from ..report import number
+from ..report import number, ratio_range
 from ..shapes.table import markdown_head, markdown_row
 from .contest import Contender, Result
 from .rows import ONE, SIX
@@ -17,8 +17,7 @@ def _ratios(ours: Contender, other: Contender) -> list[float]:
 
 
 def _ratio(ours: Contender, other: Contender) -> str:
-    ratios = _ratios(ours, other)
-    return f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
+    return ratio_range(_ratios(ours, other))
 
 
 def _rate(contender: Contender) -> float:
