@@ -33,7 +33,7 @@ impl Level {
     pub const FOUR: Level = Level(4);
     /// Released and pinned, as level 1 is.
     pub const FIVE: Level = Level(5);
-    /// The open level: new commands, rules and formats belong to it.
+    /// Released and pinned, as level 1 is. A new command, rule or format needs the next level.
     pub const SIX: Level = Level(6);
     /// The highest level of this build.
     pub const MAX: Level = Level::SIX;
