@@ -349,11 +349,15 @@ impl FrontEnd {
         budget: &ReplyBudget,
     ) -> impl Future<Output = Result<Response, Error>> {
         // A recipient serves one run of a pop, unless the caller's id makes all runs one.
-        let may_repeat = || call.recipient.is_none() || matches!(checked, Ok((_, Some(_))));
-        if call.wait_rule != WaitRule::Never && may_repeat() {
-            return Either::Right(Box::pin(overload_wait::run(self, kind, checked, call, budget)));
+        let may_wait = |(operation, request_id): &Checked| {
+            call.wait_rule.covers(operation) && (call.recipient.is_none() || request_id.is_some())
+        };
+        match checked {
+            Ok(checked) if may_wait(&checked) => {
+                Either::Right(Box::pin(overload_wait::run(self, kind, checked, call, budget)))
+            }
+            checked => Either::Left(self.run_from(now(), kind, checked, call, budget)),
         }
-        Either::Left(self.run_from(now(), kind, checked, call, budget))
     }
 
     /// [`Self::run`] for a caller that has just read the clock.

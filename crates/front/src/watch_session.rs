@@ -211,7 +211,7 @@ pub(crate) async fn open(
     mut call: RequestContext<'_>,
     activity: Option<Arc<Activity>>,
 ) -> Result<WatchMessages, Error> {
-    call.wait_rule = WaitRule::Always;
+    call.wait_rule = WaitRule::AmongMany;
     let mut wait = OverloadWait::new(front, parameters.bytes());
     loop {
         let error = match try_open(front, parameters.clone(), call, activity.clone()).await {

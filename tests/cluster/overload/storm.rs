@@ -26,8 +26,8 @@ use crate::turn;
 
 const CALLERS: usize = 64;
 const TIMES: usize = 10;
-/// Callers of the storm: more than are ever served at once.
-const STORM_CALLERS: usize = 32 * CALLERS;
+/// Callers of the storm: more than are ever served at once, or may wait at the nodes.
+const STORM_CALLERS: usize = 64 * CALLERS;
 const CONNECTIONS: usize = 12;
 /// How long a caller waits: none gives up because the machine is busy.
 const CALL: Duration = Duration::from_secs(30);

@@ -26,7 +26,7 @@ use crate::overload_wait::WaitRule;
 /// Libraries add it to every attempt but the first.
 static PREVIOUS_ATTEMPTS: HeaderName = HeaderName::from_static("grpc-previous-rpc-attempts");
 
-/// Two refusals for load still send a call to other nodes. A library then has at most three attempts left.
+/// Two refusals under heavy overload still send a call to other nodes. A library then has at most three attempts left.
 const ATTEMPTS_BEFORE_WAIT: u32 = 2;
 
 /// The pushback after each attempt at a stopping node, in milliseconds. Together they outlast `shutdown.quiet`, in which
@@ -41,7 +41,7 @@ fn previous_attempts(headers: &HeaderMap) -> u32 {
 
 pub(super) fn wait_rule(metadata: &MetadataMap) -> WaitRule {
     let is_late = previous_attempts(metadata.as_ref()) >= ATTEMPTS_BEFORE_WAIT;
-    if is_late { WaitRule::Always } else { WaitRule::AmongFew }
+    if is_late { WaitRule::AmongMany } else { WaitRule::AmongFew }
 }
 
 /// The outcome of all attempts of a write, of which the caller sees only the last (INV-5). Its refusal speaks for the others

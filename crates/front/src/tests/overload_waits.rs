@@ -39,12 +39,12 @@ async fn failure(front: &FrontEnd, wait_rule: WaitRule) -> (Reason, bool) {
 #[tokio::test(start_paused = true)]
 async fn a_call_waits_only_for_a_queue_and_only_if_it_may() {
     let cases = [
-        (Resource::AdmissionDelay, WaitRule::Always, true),
-        (Resource::ShardDelay, WaitRule::Always, true),
+        (Resource::AdmissionDelay, WaitRule::AmongMany, true),
+        (Resource::ShardDelay, WaitRule::AmongMany, true),
         (Resource::ShardDelay, WaitRule::AmongFew, true),
         (Resource::ShardDelay, WaitRule::Never, false),
-        (Resource::UserRate, WaitRule::Always, false),
-        (Resource::DiskSpace, WaitRule::Always, false),
+        (Resource::UserRate, WaitRule::AmongMany, false),
+        (Resource::DiskSpace, WaitRule::AmongMany, false),
     ];
     for (what, rule, waits) in cases {
         let (_, front) = refusing(what);
@@ -66,10 +66,13 @@ async fn a_waiting_call_gets_the_first_other_answer() {
 #[tokio::test(start_paused = true)]
 async fn the_waiting_calls_are_bounded() {
     let (_, front) = refusing(Resource::ShardWrites);
-    for (rule, bounds) in [(WaitRule::AmongFew, 512..=512), (WaitRule::Always, 4_000..=4_096)] {
+    let waiting = async |rule| {
         let calls = (0..5_000).map(|_| Box::pin(failure(&front, rule)));
-        let waited = join_all(calls).await.iter().filter(|(_, waited)| *waited).count();
-        assert!(bounds.contains(&waited), "{rule:?}: {waited}");
-        assert_eq!(front.waiting_calls.memory.used(), 0);
+        join_all(calls).await.iter().filter(|(_, waited)| *waited).count()
+    };
+    // The second round finds the room free again.
+    for _ in 0..2 {
+        let (few, many) = tokio::join!(waiting(WaitRule::AmongFew), waiting(WaitRule::AmongMany));
+        assert!(few == 512 && (4_000..=4_096).contains(&many), "{few} and {many}");
     }
 }

@@ -405,7 +405,7 @@ mod tests {
             }
             leader.write(vec![Command::Flush(Flush::all()).into()], soon()).await.unwrap();
             let bytes = || leader.replica().progress().log_bytes;
-            assert!(bytes() > follower_max(LOG_BYTES, 0), "{} bytes of log", bytes());
+            assert!(bytes() > FOLLOWER_BUDGETS * LOG_BYTES, "{} bytes of log", bytes());
             for _ in 0..3 {
                 let written =
                     tokio::time::timeout(POLL_INTERVAL / 10, put(&leader, "key", "v")).await;

@@ -1,4 +1,4 @@
-//! Admits a request at its origin. A Redis client waits where other callers are refused (INV-10).
+//! Admits a request at its origin. A Redis client waits here (INV-10). Other callers wait in their front end, or are refused.
 
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Error, Resource};

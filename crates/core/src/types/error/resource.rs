@@ -12,7 +12,8 @@ use crate::types::Reason;
 pub enum RetryRule {
     /// Returns the error to every caller at once (INV-8).
     Return,
-    /// A queue that drains by itself. Retries the request of a Redis client after a pause, and returns the error to others.
+    /// A queue that drains by itself. Retries the request of a Redis client after a pause. The front ends of gRPC and HTTP
+    /// do so for a bounded number of calls.
     AfterPause,
     /// Retries the request of a Redis client once its reply fits the budget, and returns the error to others.
     WithReplyBudget,

@@ -84,7 +84,8 @@ impl CacheGrpc {
         let timeout = info.timeout.map(|timeout| timeout.saturating_sub(arrived - info.arrived));
         let info = CallInfo { arrived, timeout, ..info.clone() };
         // A refusal by a full queue would cost the waiter its place.
-        let call = RequestContext { wait_rule: WaitRule::Always, ..self.context(&info, metadata) };
+        let call =
+            RequestContext { wait_rule: WaitRule::AmongMany, ..self.context(&info, metadata) };
         let budget = ReplyBudget::default();
         match checked {
             // No lock waits for its reply to be written.

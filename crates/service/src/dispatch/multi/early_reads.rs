@@ -127,7 +127,15 @@ impl<G: LocalGroup> Dispatcher<G> {
     ) -> Result<Option<Response>, Error> {
         for _ in 0..ROUNDS_MAX {
             let Some(early) = self.read_early(multi, places, caller).await? else { break };
-            match Box::pin(self.atomic(early.remaining(multi), caller.clone())).await? {
+            let response = match Box::pin(self.atomic(early.remaining(multi), caller.clone())).await
+            {
+                Ok(response) => response,
+                Err(error) => {
+                    early.discard(caller);
+                    return Err(error);
+                }
+            };
+            match response {
                 Response::Multi(results) => return Ok(Some(Response::Multi(early.merge(results)))),
                 Response::Shard(ShardAnswer::Written(Reply::Aborted { watch, .. }))
                     if watch as usize >= multi.watches().len() =>
