@@ -69,7 +69,7 @@ pub struct FollowArgs {
     /// Name in the source's certificates, if it is not their host
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     source_tls_server_name: Option<String>,
-    /// A user of the source who may create backups
+    /// A user of the source with the preset follower
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     source_user: Option<String>,
     /// Read that user's password from a file
