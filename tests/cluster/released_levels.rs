@@ -2,6 +2,7 @@
 
 mod clusters;
 mod level5;
+mod level6;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -22,7 +23,7 @@ use crate::moves::moving;
 use crate::orders::{ask, raftcache};
 use crate::pages::total;
 
-pub const RELEASED: [u8; 5] = [1, 2, 3, 4, 5];
+pub const RELEASED: [u8; 6] = [1, 2, 3, 4, 5, 6];
 /// From level 2 on, a release wrote its data before the snapshot, and again in the log's tail.
 const PARTS: [&str; 2] = ["early", "late"];
 const KEYS: usize = 100;
@@ -73,21 +74,24 @@ pub async fn start_on(level: u8, name: &str) -> ProcessCluster {
     })
     .await;
     until("the slots have moved", FORMS, async || (!moving(&cluster).1).then_some(())).await;
-    await_floor(&cluster).await;
+    await_floor(level, &cluster).await;
     cluster
 }
 
 /// A ready node's shards may still be rising. The directories must stay open to the previous release.
-async fn await_floor(cluster: &ProcessCluster) {
+///
+/// Data of a level above the floor keeps that level.
+async fn await_floor(level: u8, cluster: &ProcessCluster) {
+    let expected = Level(level).max(Level::FLOOR);
     let page = until("the shards are at the floor", FORMS, async || {
         let page = raftcache(cluster, 0, &["upgrade", "status", "--json"]);
         let page: UpgradePage = serde_json::from_str(&page).unwrap();
         page.missing.iter().all(|what| what.ends_with("does not answer")).then_some(page)
     })
     .await;
-    assert_eq!(page.level, Level::FLOOR);
+    assert_eq!(page.level, expected);
     let mut directories = page.nodes.iter().filter_map(|node| node.directory_level);
-    assert!(directories.all(|level| level == Level::FLOOR), "{page:?}");
+    assert!(directories.all(|level| level == expected), "{page:?}");
 }
 
 fn redis<T: redis::FromRedisValue>(
@@ -222,14 +226,17 @@ async fn check_keys(level: u8, cluster: &ProcessCluster) {
     if level >= 5 {
         level5::check_values(cluster);
     }
+    if level >= 6 {
+        level6::check_values(cluster);
+    }
     for n in 0..LOCKS {
         assert_eq!(redis::<i64>(cluster, &["GET", &format!("counter{n}")]).unwrap(), 1);
     }
     assert_eq!(redis::<i64>(cluster, &["EXISTS", "padding"]).unwrap(), 0);
 }
 
-/// Sends the stored request again, and returns the body of the reply.
-fn retry_increment(cluster: &ProcessCluster, n: usize) -> serde_json::Value {
+/// Sends the stored request again, and returns the whole reply.
+fn resend_increment(cluster: &ProcessCluster, n: usize) -> String {
     let addr = &cluster.members[0].http;
     let mut stream = std::net::TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(FORMS)).unwrap();
@@ -240,6 +247,12 @@ fn retry_increment(cluster: &ProcessCluster, n: usize) -> serde_json::Value {
     stream.write_all(request.as_bytes()).unwrap();
     let mut reply = String::new();
     stream.read_to_string(&mut reply).unwrap();
+    reply
+}
+
+/// The body of the reply to a successful retry.
+fn retry_increment(cluster: &ProcessCluster, n: usize) -> serde_json::Value {
+    let reply = resend_increment(cluster, n);
     assert!(reply.starts_with("HTTP/1.1 200"), "{reply}");
     serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
@@ -263,6 +276,10 @@ async fn check_directory(level: u8, cluster: &ProcessCluster) {
         assert!(matches!(own, Locked::Held { .. }), "{key}: {own:?}");
     }
     check_keys(level, cluster).await;
+    if level >= 6 {
+        level6::check_locks(cluster);
+        level6::check_kept_strings(cluster).await;
+    }
     let shards = key_counts(cluster).await;
     assert!(shards.len() == 2 && shards.iter().all(|keys| *keys > 0), "{shards:?}");
 }
@@ -305,6 +322,9 @@ async fn a_backup_restores() {
         assert!(verified.status.success(), "{verified:?}");
         raftcache(&cluster, 0, &["backup", "restore", backup.to_str().unwrap()]);
         check_keys(level, &cluster).await;
+        if level >= 6 {
+            level6::check_kept_strings(&cluster).await;
+        }
     }
 }
 
@@ -323,7 +343,7 @@ async fn a_log_of_all_levels_is_replayed_after_the_upgrade() {
     finish_and_replay(1, &mut cluster, &["SET", "upgraded", "yes"]).await;
 }
 
-/// Raises the level from the floor, and restarts.
+/// Raises the level unless it is the highest, and restarts.
 async fn finish_and_restart(cluster: &mut ProcessCluster) {
     raftcache(cluster, 0, &["upgrade", "finish", "--yes"]);
     cluster.kill(0);
@@ -340,7 +360,7 @@ async fn upgraded(level: u8, name: &str) -> ProcessCluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prepared_batch_commits_and_shards_stay_automatic() {
     let _turn = half_a_turn().await;
-    for level in [3, 4, 5] {
+    for level in [3, 4, 5, 6] {
         let mut cluster = start_on(level, "prepared").await;
         check_batch(&cluster).await;
         finish_and_restart(&mut cluster).await;
@@ -365,6 +385,11 @@ async fn gathered_slots_of_level_4_stay_gathered_and_can_spread() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gathered_slots_of_level_5_stay_gathered_and_can_spread() {
     spread_gathered_slots(5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gathered_slots_of_level_6_stay_gathered_and_can_spread() {
+    spread_gathered_slots(6).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -406,7 +431,7 @@ async fn spread_gathered_slots(level: u8) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_is_replayed_and_an_interrupted_one_changes_nothing() {
     let _turn = half_a_turn().await;
-    for level in [4, 5] {
+    for level in [4, 5, 6] {
         let mut cluster = start_on(level, "transfer").await;
         check_lists(&cluster, "{a}source", "{c}renamed");
         finish_and_restart(&mut cluster).await;
@@ -443,6 +468,11 @@ async fn a_follower_of_level_5_resumes_at_its_upgraded_source() {
     resume_at_upgraded_source(5).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_level_6_resumes_at_its_upgraded_source() {
+    resume_at_upgraded_source(6).await;
+}
+
 async fn resume_at_upgraded_source(level: u8) {
     let _turn = half_a_turn().await;
     let (mut source, follower) =
@@ -465,8 +495,8 @@ async fn resume_at_upgraded_source(level: u8) {
     check_keys(level, &follower).await;
 }
 
-/// Raises the level, runs `set`, and restarts on a log that has entries of the stored level and of the new ones.
-async fn finish_and_replay(level: u8, cluster: &mut ProcessCluster, set: &[&str]) {
+/// Checks that the node asks for `upgrade finish`, and runs it.
+async fn finish_from_floor(cluster: &ProcessCluster) {
     let status = raftcache(cluster, 0, &["upgrade", "status"]);
     let due =
         format!("at {}\nready for {}: run raftcache upgrade finish\n", Level::FLOOR, Level::MAX);
@@ -486,6 +516,13 @@ async fn finish_and_replay(level: u8, cluster: &mut ProcessCluster, set: &[&str]
     let unconfirmed = ask(cluster, 0, &["upgrade", "finish"]);
     assert_eq!(unconfirmed.status.code(), Some(2), "{unconfirmed:?}");
     raftcache(cluster, 0, &["upgrade", "finish", "--yes"]);
+}
+
+/// Raises the level, runs `set`, and restarts on a log that has entries of the stored level and of the new ones.
+async fn finish_and_replay(level: u8, cluster: &mut ProcessCluster, set: &[&str]) {
+    if Level(level) < Level::MAX {
+        finish_from_floor(cluster).await;
+    }
     let repeated = raftcache(cluster, 0, &["upgrade", "finish"]);
     assert!(repeated.contains("nothing to finish"), "{repeated}");
     assert_eq!(redis::<String>(cluster, set).unwrap(), "OK");

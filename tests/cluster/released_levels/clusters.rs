@@ -5,7 +5,7 @@ use std::fs::File;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
-use super::{await_floor, check_directory, check_keys, redis, unpack};
+use super::{LOCKS, await_floor, check_directory, check_keys, redis, resend_increment, unpack};
 use crate::half_a_turn;
 use crate::orders::raftcache;
 
@@ -60,7 +60,7 @@ async fn open_after_kill(level: u8, first: &[usize], late: &[usize]) {
     stored.start(first).await;
     check_counters(&stored.cluster);
     stored.start(late).await;
-    await_floor(&stored.cluster).await;
+    await_floor(level, &stored.cluster).await;
     stored.cluster.converged().await;
     raftcache(&stored.cluster, 0, &["upgrade", "finish", "--yes"]);
     check_directory(level, &stored.cluster).await;
@@ -85,6 +85,12 @@ async fn unequal_nodes_of_level_5_become_equal() {
     open_after_kill(5, &[0, 1], &[2]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn unequal_nodes_of_level_6_become_equal() {
+    open_after_kill(6, &[0, 1], &[2]).await;
+}
+
 /// The raise to the floor waits a minute for the third node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
@@ -95,7 +101,7 @@ async fn two_of_three_old_directories_open_and_the_third_joins_later() {
     check_counters(&stored.cluster);
     check_keys(4, &stored.cluster).await;
     stored.start(&[2]).await;
-    await_floor(&stored.cluster).await;
+    await_floor(4, &stored.cluster).await;
     stored.cluster.converged().await;
 }
 
@@ -115,5 +121,29 @@ async fn closed_shards_of_level_5_stay_closed_until_their_keys_are_back() {
     }
     for queue in queues {
         assert_eq!(redis::<Vec<String>>(cluster, &["LRANGE", queue, "0", "-1"]).unwrap(), ["old"]);
+    }
+}
+
+/// Shard 0 was recovered before the nodes were killed, and shard 1 was not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn recovered_shards_of_level_6_apply_no_retry_twice() {
+    let _turn = half_a_turn().await;
+    let mut stored = StoredCluster::unpack(6, "closed");
+    stored.start(&[0, 1, 2]).await;
+    let (cluster, queues) = (&stored.cluster, ["a", "b", "c", "d", "e", "f"]);
+    let jobs = |queue: &str| redis::<Vec<String>>(cluster, &["LRANGE", queue, "0", "-1"]);
+    let refused = Vec::from_iter(queues.into_iter().filter_map(|queue| jobs(queue).err()));
+    assert!((1..queues.len()).contains(&refused.len()), "{refused:?}");
+    assert!(refused.iter().all(|error| error.code() == Some("CLUSTERDOWN")), "{refused:?}");
+
+    raftcache(cluster, 0, &["shard", "recover", "1", "--from", "1"]);
+    for queue in queues {
+        assert_eq!(jobs(queue).unwrap(), ["old"]);
+    }
+    for n in 0..LOCKS {
+        let reply = resend_increment(cluster, n);
+        assert!(reply.contains("session_expired"), "{reply}");
+        assert_eq!(redis::<u8>(cluster, &["GET", &format!("counter{n}")]).unwrap(), 1);
     }
 }

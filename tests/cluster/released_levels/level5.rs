@@ -3,6 +3,7 @@
 use raftcache_test_support::harness::{FORMS, ProcessCluster};
 use raftcache_test_support::process::until;
 
+use super::level6::check_kept_strings;
 use super::{PARTS, check_directory, check_keys, one_node, redis, start_on, unpack, upgraded};
 use crate::half_a_turn;
 use crate::orders::raftcache;
@@ -24,15 +25,22 @@ pub fn check_values(cluster: &ProcessCluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_base_and_its_changes_restore_before_a_flush_and_after_it() {
     let _turn = half_a_turn().await;
+    tokio::join!(restore_history(5), restore_history(6));
+}
+
+async fn restore_history(level: u8) {
     let cluster = ProcessCluster::start(one_node(&[])).await;
     let history = cluster.dir.path().join("history");
-    unpack(5, "history", &history);
+    unpack(level, "history", &history);
     let (code, said) = offline("verify", &history, &["--until", "latest"]);
     assert_eq!(code, 0, "{said}");
     let changed = || redis::<String>(&cluster, &["FCALL", "changed", "0"]).unwrap();
 
     restore(&cluster, &history, &listed(&history, "flushes")[0]["unix_ms"], &[]);
-    check_keys(5, &cluster).await;
+    check_keys(level, &cluster).await;
+    if level >= 6 {
+        check_kept_strings(&cluster).await;
+    }
     assert_eq!(changed(), "before");
 
     redis::<()>(&cluster, &["FLUSHALL"]).unwrap();
@@ -45,7 +53,11 @@ async fn a_base_and_its_changes_restore_before_a_flush_and_after_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unconfirmed_pop_returns_and_a_confirmed_one_does_not() {
     let _turn = half_a_turn().await;
-    let cluster = start_on(5, "unconfirmed").await;
+    tokio::join!(await_unconfirmed_pop(5), await_unconfirmed_pop(6));
+}
+
+async fn await_unconfirmed_pop(level: u8) {
+    let cluster = start_on(level, "unconfirmed").await;
     raftcache(&cluster, 0, &["upgrade", "finish", "--yes"]);
     let jobs = until("the job returns", FORMS, async || {
         let jobs: Vec<String> = redis(&cluster, &["LRANGE", "jobs", "0", "-1"]).unwrap();

@@ -29,6 +29,6 @@ fn each_rule_of_replay_is_pinned_by_a_log() {
     assert!(
         unpinned.is_empty(),
         "no stored log replays differently with one of {unpinned:?} forced on; \
-         add one to tests/fixtures/seeded_logs/level5/older_logs.rs"
+         add one to the last level in tests/fixtures/seeded_logs/"
     );
 }

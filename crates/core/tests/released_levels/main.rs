@@ -1,4 +1,4 @@
-//! Levels 1 to 5 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
+//! Levels 1 to 6 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
 //!
 //! A failure means that replicas of two releases would differ. Put the change behind a level; do not write the files
 //! again. `tests/fixtures/seeded_logs/` wrote them.
@@ -18,6 +18,7 @@
 
 #[cfg(feature = "testing")]
 mod forced_rules;
+mod level6;
 
 use std::collections::BTreeSet;
 use std::iter::{from_fn, once};
@@ -293,6 +294,11 @@ fn shards_apply_level_5_as_released() {
 }
 
 #[test]
+fn shards_apply_level_6_as_released() {
+    assert_eq!(replay_all(Level::SIX, "shard-"), 88);
+}
+
+#[test]
 fn the_logs_of_single_rules_apply_as_released() {
     assert_eq!(replay_all(Level::FIVE, OLDER), 17);
 }
@@ -305,6 +311,7 @@ fn the_controller_applies_each_level_as_released() {
         (Level::THREE, &[0, 1, 0, 1]),
         (Level::FOUR, &[0, 1, 2, 2, 2, 2, 2, 0, 1]),
         (Level::FIVE, &[1, 1, 1, 0, 1, 2, 2, 2, 2, 2, 0, 1]),
+        (Level::SIX, &[1, 1, 1, 2, 1, 0, 1, 2, 2, 2, 2, 2, 1, 2, 0, 1]),
     ] {
         let snapshots = stored(level, "controller-")
             .map(|(name, records)| replay_log(&name, ClusterMachine::default(), &records));
@@ -339,6 +346,7 @@ fn the_stored_logs_have_every_command_of_their_level() {
         (Level::THREE, 43, &[50, 51, 56, 57], 28),
         (Level::FOUR, 43, &[50, 51, 56, 57, 62, 70], 28),
         (Level::FIVE, 43, &[50, 51, 56, 57, 62, 70, 80], 28),
+        (Level::SIX, 43, &[50, 51, 56, 57, 62, 70, 80, 81, 100, 101, 102, 103], 28),
     ] {
         let (mut tags, mut steps, mut calls) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
         for command in logged_commands(level) {
