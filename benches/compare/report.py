@@ -1,8 +1,6 @@
 """Results as Markdown. `results` maps the number of a row to what was measured for it."""
 
 import re
-from collections.abc import Sequence
-from statistics import median
 from string import ascii_lowercase
 
 from .figures import ratio, sides
@@ -15,11 +13,6 @@ def number(value):
     if value is None:
         return "-"
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
-
-
-def ratio_range(ratios: Sequence[float]) -> str:
-    """The median of the turns' ratios, and their range."""
-    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def lines(results):

@@ -4,7 +4,7 @@ import textwrap
 from collections.abc import Callable, Iterable
 from statistics import median
 
-from ..report import ratio_range
+from ..shapes.table import ratio_range
 from . import modules
 from .beside_valkey import ONE, SIX, VALKEY, WAITING
 from .results import Results, Row

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from statistics import median
 
-from ..report import number, ratio_range
-from ..shapes.table import markdown_head, markdown_row
+from ..report import number
+from ..shapes.table import markdown_head, markdown_row, ratio_range
 from .contest import Contender, Result
 from .rows import ONE, SIX
 

@@ -14,6 +14,11 @@ def markdown_head(cells: list[str]) -> str:
     return f"{markdown_row(cells)}\n{markdown_row(['---'] * len(cells))}"
 
 
+def ratio_range(ratios: list[float]) -> str:
+    """The median of the turns' ratios, and their range."""
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
 def head(ours: list[Side], peer: Side, waiting: Side) -> str:
     cells = ["shape (clients)", *(side.name for side in (*ours, peer, waiting)), "ratio to that", "entries/op", "CPU us/op"]
     return markdown_head(cells)
