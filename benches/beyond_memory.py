@@ -32,6 +32,7 @@ from typing import Any, BinaryIO
 
 from compare.fill import SLOTS, bulk, slot_leaders
 from compare.protocols import http
+from compare.shapes.table import ratio_range
 from local_cluster import free_ports, output
 
 MIB = 1 << 20
@@ -285,12 +286,8 @@ def zipf_ratio(tiered: Containers, in_memory: Containers) -> float:
         order = (tiered, in_memory) if turn % 2 else (in_memory, tiered)
         rates = {cluster: zipf_rate(cluster, turn, options.seconds) for cluster in order}
         ratios.append(rates[tiered] / rates[in_memory])
-    say(f"Zipf with a tier against {in_memory.data_mib} MiB in memory: {summary(ratios)}, at least {RATE_RATIO_MIN}")
+    say(f"Zipf with a tier against {in_memory.data_mib} MiB in memory: {ratio_range(ratios)}, at least {RATE_RATIO_MIN}")
     return median(ratios)
-
-
-def summary(ratios: list[float]) -> str:
-    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def hot_p99_ratio(cluster: Containers) -> float:
@@ -310,7 +307,7 @@ def hot_p99_ratio(cluster: Containers) -> float:
             reads = cluster.metric("tier_reads_total") - before
             say(f"p99 of hot keys: {alone} us alone, {beside} us beside {reads:.0f} reads of the tier (p99 {cold_us} us)")
             ratios.append(beside / alone)
-    say(f"p99 of hot keys beside cold reads against alone: {summary(ratios)}, at most {P99_RATIO_MAX}")
+    say(f"p99 of hot keys beside cold reads against alone: {ratio_range(ratios)}, at most {P99_RATIO_MAX}")
     return median(ratios)
 
 
