@@ -20,4 +20,4 @@ def _fill(recorder: Recorder, *, expires: bool) -> Row:
 
 def sizes(recorder: Recorder) -> None:
     recorder.record("a key of 16 bytes with a value of 32, in bytes", partial(_fill, recorder, expires=False))
-    recorder.record("the same with a TTL", partial(_fill, recorder, expires=True))
+    recorder.record("that key with a TTL, in bytes", partial(_fill, recorder, expires=True))
