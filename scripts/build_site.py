@@ -40,7 +40,6 @@ print.enable = false
 playground.runnable = false
 
 [output.html.search]
-use-boolean-and = true
 # They would hide the pages that answer a user's question.
 chapter."docs/adr".enable = false
 """
