@@ -14,6 +14,11 @@ use crate::wire::{Command, Reply, Script, Wire};
 
 /// Accounts of a bank.
 pub const ACCOUNTS: usize = 4;
+/// Steps of a bank before a new one takes its place.
+const STEPS: u64 = 100;
+/// Steps that a failed move takes from each bank in use. A move without an outcome doubles the search for an order, which
+/// gives up at about 20 of them.
+const FAILED_MOVE_STEPS: u64 = 4;
 
 /// The target is the second key, or an argument: a key that the script does not declare.
 pub const MOVE: &str = "
@@ -177,7 +182,7 @@ pub struct Clients {
 impl Clients {
     /// On keys that begin so.
     pub fn new(name: &str) -> Clients {
-        Clients { keys: Keys::new(name, 4, 100) }
+        Clients { keys: Keys::new(name, 4, STEPS) }
     }
 }
 
@@ -217,12 +222,16 @@ impl Workload for Clients {
             let to = (from + caller.random.random_range(1..ACCOUNTS)) % ACCOUNTS;
             Op::Move { from, to, amount: caller.random.random_range(1..100) }
         };
+        let failures = caller.failures();
         if caller.kind.spans_shards() && matches!(caller.wire, Wire::Resp(_)) && caller.chance(40) {
             run_optimistic(caller, &bank, op).await;
         } else if caller.chooses_script(60) {
             run_script(caller, &bank, op).await;
         } else {
             transact(caller, (&bank, ACCOUNTS), op).await;
+        }
+        if op != Op::Read && caller.failures() > failures {
+            self.keys.skip(FAILED_MOVE_STEPS);
         }
     }
 

@@ -400,6 +400,11 @@ impl Keys {
         self.name(self.at(self.taken.fetch_add(1, Ordering::Relaxed)))
     }
 
+    /// Counts so many steps for each key in use, so that others take their place sooner.
+    pub fn skip(&self, steps: u64) {
+        self.taken.fetch_add(steps * self.at_once, Ordering::Relaxed);
+    }
+
     /// Every key that was given out.
     pub fn all(&self) -> Vec<String> {
         let taken = self.taken.load(Ordering::Relaxed);
@@ -444,6 +449,16 @@ mod tests {
         let taken: Vec<String> = (0..7).map(|_| keys.next()).collect();
         assert_eq!(taken, ["k:0", "k:1", "k:0", "k:1", "k:0", "k:1", "k:2"]);
         assert_eq!(keys.all(), ["k:0", "k:1", "k:2"]);
+    }
+
+    #[test]
+    fn skipped_steps_bring_new_keys_sooner_and_none_is_forgotten() {
+        let keys = Keys::new("k", 2, 3);
+        assert_eq!(keys.next(), "k:0");
+        keys.skip(2);
+        assert_eq!([keys.next(), keys.next()], ["k:1", "k:2"]);
+        keys.skip(1);
+        assert_eq!(keys.all(), ["k:0", "k:1", "k:2", "k:3"]);
     }
 
     #[test]
