@@ -10,14 +10,18 @@ REFUSAL = re.compile(r"\b(TRYAGAIN|CLUSTERDOWN|UNKNOWN|OOM|ERR|READONLY|EXECABOR
 # The libraries' words for a server that is away. Any other failure counts as an error reply.
 DISCONNECTION = re.compile(
     r"Connect(ion)?\w*Error|BrokenPipe|broken pipe|[Cc]onnection (refused|reset|lost|closed)|ECONN|EPIPE|\bEOF\b|Socket closed"
-    r"|read error on connection|went away|Error processing response from Redis node|No master found|LOADING|BusyLoadingError"
+    r"|read error on connection|socket error on read socket|went away|Error processing response from Redis node|No master found"
+    r"|LOADING|BusyLoadingError"
 )
+# go-redis reports a redirect that comes in its last attempt, after it has spent the others on a dead node.
+REDIRECT = re.compile(r"\bMOVED \d+ ")
 TIMEOUT = re.compile(r"TimeoutError|i/o timeout")
 
 
 @dataclass
 class Tally:
     client: str
+    follows_redirects: bool = False
     # Whether the client's own node stops, and so closes connections.
     may_close: bool = False
     # Whether its own node fails. A client that times out closes its connection.
@@ -42,7 +46,8 @@ class Tally:
     def fail(self, failure, count=1):
         """Counts an exception or a text. Texts that differ only in numbers count as one."""
         text = failure if isinstance(failure, str) else f"{type(failure).__name__}: {failure}"
-        is_closed = (DISCONNECTION.search(text) or (self.may_time_out and TIMEOUT.search(text))) and not REFUSAL.search(text)
+        gave_up = self.may_time_out and (TIMEOUT.search(text) or (self.follows_redirects and REDIRECT.search(text)))
+        is_closed = (DISCONNECTION.search(text) or gave_up) and not REFUSAL.search(text)
         (self.closed if is_closed else self.errors)[re.sub(r"\d+", "N", " ".join(text.split()))[:240]] += count
 
     def waited(self, seconds):

@@ -6,6 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
+from servers import CLUSTER
 from tally import Tally
 
 from benches.local_cluster import PATIENCE_S
@@ -20,7 +21,7 @@ class Writer(threading.Thread):
 
     def __init__(self, client):
         super().__init__(daemon=True)
-        self.client, self.tally = client, Tally(client.name)
+        self.client, self.tally = client, Tally(client.name, follows_redirects=client.mode == CLUSTER)
         # By token, whether it must be stored.
         self.added, self.removed = {}, set()
         # The tokens that were under way while the client's node failed.
