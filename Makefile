@@ -249,7 +249,8 @@ test-grpc: ## Run gRPC libraries and the examples in Python and Go (FILTER=name;
 
 test-applications: PROFILE = dev
 test-applications: ## Count the errors that applications see under load and restarts (TIER=all: more load, sick nodes, Valkey): docs/internals/testing.md
-	@$(SERVER)
+	@python3 -B -m unittest --quiet tests.applications.test_tally
+	$(SERVER)
 	exec tests/applications/run.sh --binary "$$binary" $(if $(filter all,$(TIER)),--control --variants,--only short)
 
 test-package: PROFILE = dev

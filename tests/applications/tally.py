@@ -13,7 +13,8 @@ DISCONNECTION = re.compile(
     r"|read error on connection|socket error on read socket|went away|Error processing response from Redis node|No master found"
     r"|LOADING|BusyLoadingError"
 )
-# go-redis reports a redirect that comes in its last attempt, after it has spent the others on a dead node.
+# go-redis reports a redirect that comes in its last attempt, after it has spent the others on a dead node. It does so on Valkey
+# Cluster too.
 REDIRECT = re.compile(r"\bMOVED \d+ ")
 TIMEOUT = re.compile(r"TimeoutError|i/o timeout")
 
