@@ -42,7 +42,7 @@ enum Command {
     ///
     /// It logs only warnings and errors, unless you give `--log-level` or `--log-filter`. With `--tls`, it keeps the
     /// certificates and the password in the subdirectory `tls` of `--data-dir`, and prints commands that use them. Exit
-    /// code 1 if a node cannot start.
+    /// code 2 if a port is in use, and 1 if a node cannot start for another reason.
     Dev(dev::Args),
     /// Show nodes, shards and alarms. Exit code 1 if a node is missing or not ready, or an alarm is active.
     ///
