@@ -112,6 +112,7 @@ pub struct Life {
     pub id: u64,
     pub service: SharedService,
     pub process: SimProcess,
+    pub metrics: Arc<Metrics>,
     /// What the network gives its frames to.
     pub handler: Arc<dyn Handler>,
     /// Cancelled at the crash, before anything else: who waits for an answer gets none.
@@ -274,7 +275,7 @@ impl Cluster {
         let (process, config) = (SimProcess::default(), self.config(id));
         let node = process.task("start", Node::start(&config, environment)).await;
         let node = node.expect("a node starts");
-        self.metrics.lock().push(metrics);
+        self.metrics.lock().push(Arc::clone(&metrics));
         let handler =
             Arc::new(LifeHandler { build, handler: node.handler(), process: process.clone() });
         self.network.register(NodeId(id), handler.clone());
@@ -283,6 +284,7 @@ impl Cluster {
             id,
             service,
             process,
+            metrics,
             handler,
             dead: CancellationToken::new(),
             files_dead,

@@ -130,6 +130,11 @@ impl LargeRequestReservation {
         self.reserved.bytes()
     }
 
+    /// Whether it has taken more than its class has room for.
+    pub fn overdraws(&self) -> bool {
+        self.overdraws
+    }
+
     /// Reserves `more` bytes. Cancel safe.
     ///
     /// # Errors

@@ -23,6 +23,8 @@ raftcache_core::safeguards! {
     SessionChangesRunAlone,
     /// The batches of Redis connections wait in a queue before they are read and planned.
     BatchQueue,
+    /// A batch that has waited in that queue during an outage runs only if its client is still connected.
+    DoubtBehindOutage,
     /// A connection reads on while its client reads no replies.
     InputBacklog,
     /// An error invites a retry only if no later write of its connection can take effect.

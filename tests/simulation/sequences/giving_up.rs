@@ -1,14 +1,17 @@
 //! INV-4: a write that its client has given up does not run late, when the client may have deleted the key elsewhere.
 
+use std::sync::Arc;
+
 use futures_util::FutureExt as _;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::Safeguard;
 use raftcache_core::types::ShardId;
+use raftcache_front::safeguards::FrontSafeguards as _;
 use raftcache_service::AdmissionLimits;
 use raftcache_service::safeguards::ServiceSafeguards as _;
 use tokio::time::sleep;
 
-use super::redis_client::{RedisClient, multi};
+use super::redis_client::{RedisClient, RedisPort, multi};
 use super::waiting::{Verdict, ask, needs, play};
 use super::{FOLLOWER, LEADER, fixed_delay, gather_leaders, ms};
 use crate::cluster::Cluster;
@@ -172,6 +175,30 @@ fn without_a_return_from_the_queues_a_write_runs_after_a_stall() {
             expect_keys(cluster, patient, 0).await
         });
     }
+}
+
+#[test]
+fn without_a_doubt_behind_an_outage_a_queued_write_runs_at_the_next_leader() {
+    needs(Safeguard::DoubtBehindOutage, "keys", &fixed_delay(2), async |cluster| {
+        gather_leaders(cluster).await;
+        cluster.process(LEADER).pause();
+        let patient = patient(cluster, FOLLOWER).await;
+        let metrics = Arc::clone(&cluster.life(FOLLOWER).unwrap().metrics);
+        let port = RedisPort { metrics, ..RedisPort::default() };
+        let large = vec![format!("SET large {}", "v".repeat(4_500_000))];
+        let mut clients = Vec::new();
+        // More than their windows hold.
+        for lines in [vec![large; 6], vec![shapes(cluster)[1].clone(); 6]].concat() {
+            let mut client = RedisClient::connect_at(cluster, FOLLOWER, &port).unwrap();
+            client.send(&lines).await.unwrap();
+            clients.push(client);
+        }
+        // Virtual time, in which the others elect a leader. A simulated link outlasts silence, so the crash ends it.
+        sleep(ms(3_000)).await;
+        drop(clients);
+        cluster.crash(LEADER);
+        expect_keys(cluster, patient, 0).await
+    });
 }
 
 #[test]

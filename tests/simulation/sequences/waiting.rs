@@ -91,6 +91,33 @@ fn without_the_batch_queue_a_burst_is_in_memory_at_once() {
     });
 }
 
+/// The disks need longer than the last deadline for all values.
+#[test]
+fn without_the_batch_queue_large_writes_outwait_their_deadlines() {
+    let plan = Plan { durable: true, flush: ms(60), ..fixed_delay(1) };
+    let set = |bytes| format!("SET k {}", "v".repeat(bytes));
+    // The `EXEC` lies beyond the commands that decide the first cost.
+    let transaction = multi([vec![set(5_000_000)], vec![set(1); 200]].concat());
+    let mget = format!("MGET{}", " none".repeat(9_000));
+    for (node, lines) in [(LEADER, vec![set(5_000_000)]), (FOLLOWER, transaction)] {
+        needs(Safeguard::BatchQueue, "deadline passed", &plan, async |cluster| {
+            gather_leaders(cluster).await;
+            let mut port = RedisPort::default();
+            port.limits.clients.deadline_max = ms(8_000);
+            let connect = || RedisClient::connect_at(cluster, node, &port).unwrap();
+            let writers = (0..24).map(async |_| ask(&mut connect(), &lines).await);
+            let bystander = async {
+                sleep(ms(1_000)).await;
+                let began = now();
+                count(&mut connect(), "INCR n", 1..=1_000).await?;
+                ask(&mut connect(), std::slice::from_ref(&mget)).await?;
+                require(now() - began < ms(3_000), "a bystander waited", &(now() - began))
+            };
+            tokio::try_join!(biased; try_join_all(writers), bystander).map(drop)
+        });
+    }
+}
+
 /// Other callers fill the leader for longer than `clients.deadline_max`.
 async fn full_leader(cluster: &Cluster) -> Verdict {
     gather_leaders(cluster).await;

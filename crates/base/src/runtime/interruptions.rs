@@ -1,4 +1,4 @@
-//! The times at which a node's clients may have given up on it unseen: it stalled, or it heard no peer.
+//! The times at which a node's clients may have given up on it unseen: it stalled, it heard no peer, or a shard had no leader.
 //!
 //! Their commands are then still in a socket or a queue, and must not run late (docs/adr/0022-clients-wait.md).
 
@@ -50,6 +50,8 @@ pub struct Interruptions {
     /// The `fell_silent_ms` of the last silence in which a client connected.
     reached_silence_ms: AtomicU64,
     silence_ended: Notify,
+    /// When a shard without a leader last held up a request for `CLIENT_PATIENCE`.
+    outage_ms: AtomicU64,
 }
 
 impl Default for Interruptions {
@@ -65,6 +67,7 @@ impl Default for Interruptions {
             fell_silent_ms: AtomicU64::new(0),
             reached_silence_ms: AtomicU64::new(0),
             silence_ended: Notify::new(),
+            outage_ms: AtomicU64::new(0),
         }
     }
 }
@@ -141,6 +144,16 @@ impl Interruptions {
         self.observe(self.ms(at));
         // A stall ends when it is noticed, which may be just after a new request was queued.
         self.onset_ended_ms.load(SeqCst) >= self.ms(since) + STALL_MS
+    }
+
+    /// A shard without a leader has held up a request for `CLIENT_PATIENCE`.
+    pub fn on_outage(&self) {
+        self.outage_ms.store(self.ms(now()), Relaxed);
+    }
+
+    /// Whether a request that was queued at `since` may have waited as long behind such a request.
+    pub fn has_outage_held_up(&self, since: Instant) -> bool {
+        self.outage_ms.load(Relaxed) >= self.ms(since) + STALL_MS
     }
 
     /// The last known interruption that was not the repeat of a stall.

@@ -193,10 +193,7 @@ impl RespConnection {
             self.batches_until_busy = self.batches_until_busy.saturating_sub(1);
             let cost = self.first_cost(&requests);
             if cost > BatchCost::FREE {
-                self.admit_batch(&resp, cost).await?;
-                if broken.is_none() {
-                    broken = self.fill_batch(&mut requests).await;
-                }
+                self.admit_batch(&resp, cost, &mut requests, &mut broken).await?;
             }
             let mut batch = VecDeque::from(requests);
             let end = self.answer(&resp, client, &watches.closing, &mut batch, &mut lists).await?;

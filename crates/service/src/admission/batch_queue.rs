@@ -1,7 +1,7 @@
 //! The queue in which Redis connections wait before they read and plan a batch (INV-10, docs/adr/0022-clients-wait.md).
 //!
 //! A *window* bounds the cost of the batches in flight. It shrinks while they are slow, and grows while they are quick and
-//! others wait. Short batches have their own window, so that they do not wait behind bulk loaders.
+//! others wait. Short, long and large batches each have their own window, so that none waits behind a crowd of slower ones.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use tokio::sync::Semaphore;
 
 use super::AdmissionLimits;
@@ -17,7 +18,7 @@ use crate::safeguards::ServiceSafeguards as _;
 
 /// A window always has room for this many batches.
 const BATCHES_MIN: usize = 4;
-/// No batch costs more, so that a large request does not shut out the others.
+/// No batch takes more of its window, so that it does not shut out the others.
 const COST_MAX: usize = 1024;
 /// The waiting connections share this many commands, so that each gets its turn soon.
 const ROUND_COMMANDS: usize = 256 * 1024;
@@ -35,11 +36,18 @@ impl BatchCost {
     pub const SHORT_COMMANDS: usize = 128;
     /// The cost of a batch whose end has not been read.
     pub const UNKNOWN: BatchCost = BatchCost(COST_MAX);
+    /// The cost of a batch whose write is logged in parts. A shard takes those one at a time, while their deadlines run.
+    pub const LARGE: BatchCost = BatchCost(usize::MAX);
+    /// A batch with more bytes is large.
+    pub const ORDINARY_BYTES_MAX: usize = APPEND_BYTES_MAX;
     const ARGUMENTS: usize = 4;
     const BYTES: usize = 1024;
 
     #[inline]
     pub fn new(commands: usize, arguments: usize, bytes: usize) -> Self {
+        if bytes > Self::ORDINARY_BYTES_MAX {
+            return Self::LARGE;
+        }
         BatchCost(commands.max(arguments / Self::ARGUMENTS).max(bytes / Self::BYTES))
     }
 }
@@ -48,6 +56,7 @@ impl BatchCost {
 pub struct BatchQueue {
     short: Arc<BatchWindow>,
     long: Arc<BatchWindow>,
+    large: Arc<BatchWindow>,
 }
 
 #[derive(Debug)]
@@ -90,11 +99,15 @@ impl BatchQueue {
                 time_target: 2 * delay_target,
             })
         };
-        BatchQueue { short: window(), long: window() }
+        BatchQueue { short: window(), long: window(), large: window() }
     }
 
     fn window(&self, cost: BatchCost) -> (&Arc<BatchWindow>, usize) {
-        let window = if cost.0 <= BatchCost::SHORT_COMMANDS { &self.short } else { &self.long };
+        let window = match cost {
+            BatchCost(..=BatchCost::SHORT_COMMANDS) => &self.short,
+            BatchCost::LARGE => &self.large,
+            _ => &self.long,
+        };
         (window, cost.0.min(window.cost_max))
     }
 

@@ -36,11 +36,14 @@ impl RespConnection {
     fn cost(&self, requests: &[Parsed]) -> BatchCost {
         let mut commands = requests.len();
         let mut bytes = self.batch_bytes;
-        if let Some(queue) = &self.session.queue
-            && requests.iter().any(is_exec)
-        {
-            commands += queue.requests.len();
-            bytes += queue.bytes;
+        match &self.session.queue {
+            Some(queue) if requests.iter().any(is_exec) => {
+                commands += queue.requests.len();
+                bytes += queue.bytes;
+            }
+            // A queued command writes nothing yet.
+            Some(_) => bytes = bytes.min(BatchCost::ORDINARY_BYTES_MAX),
+            None => {}
         }
         let mut arguments = 0;
         for request in requests {
@@ -51,15 +54,42 @@ impl RespConnection {
         BatchCost::new(commands, arguments, bytes)
     }
 
-    /// Takes the permit of a batch. A closing connection may get none.
+    /// Admits and fills the batch that begins with `requests`. One that turns out to be large waits again, as such.
     #[inline]
-    pub(super) async fn admit_batch(&mut self, resp: &Resp, cost: BatchCost) -> io::Result<()> {
+    pub(super) async fn admit_batch(
+        &mut self,
+        resp: &Resp,
+        first_cost: BatchCost,
+        requests: &mut Vec<Parsed>,
+        broken: &mut Option<ProtocolError>,
+    ) -> io::Result<()> {
+        self.take_permit(resp, first_cost).await?;
+        if broken.is_some() || !self.may_continue(requests) {
+            return Ok(());
+        }
+        *broken = self.fill_batch(requests).await;
+        let cost = self.cost(requests);
+        if cost == BatchCost::LARGE {
+            self.session.batch_permit = None;
+            return Box::pin(self.take_permit(resp, cost)).await;
+        }
+        if let Some(permit) = &mut self.session.batch_permit {
+            permit.lower_cost(cost);
+        }
+        Ok(())
+    }
+
+    /// A closing connection may get no permit.
+    #[inline]
+    async fn take_permit(&mut self, resp: &Resp, cost: BatchCost) -> io::Result<()> {
         let client = &self.session.registration.client;
         if cost >= BatchCost::UNKNOWN && !std::mem::replace(&mut self.is_in_long_pipeline, true) {
             client.update(|state| state.is_in_long_pipeline = true);
         }
-        // Spare memory bounds the large commands, and the batches in flight may be waiting for it.
-        let queue = resp.front.service.batch_queue().filter(|_| self.spare.is_none());
+        // The replies of batches in flight may need spare memory. Large commands leave some of it, unless one overdraws.
+        let may_wait =
+            self.spare.as_ref().is_none_or(|held| cost == BatchCost::LARGE && !held.overdraws());
+        let queue = resp.front.service.batch_queue().filter(|_| may_wait);
         let Some(queue) = queue.filter(|_| !is_disabled(Safeguard::BatchQueue)) else {
             return Ok(());
         };
@@ -75,29 +105,24 @@ impl RespConnection {
         self.session.batch_permit = Box::pin(self.wire.wait_for(entered)).await?;
         self.resumed = now();
         // The service does not know how long ago the batch arrived.
-        let presence = &self.wire.presence;
-        presence.set_in_doubt(
-            presence.unchecked(&resp.metrics.interruptions, began, self.resumed).is_some(),
-        );
+        let (presence, node) = (&self.wire.presence, &resp.metrics.interruptions);
+        let is_behind_outage =
+            node.has_outage_held_up(began) && !is_disabled(Safeguard::DoubtBehindOutage);
+        if is_behind_outage || presence.unchecked(node, began, self.resumed).is_some() {
+            presence.set_in_doubt(true);
+        }
         Ok(())
     }
 
     /// Adds the further commands that have arrived to an admitted batch, up to the first protocol error.
     #[inline]
     pub(super) async fn fill_batch(&mut self, requests: &mut Vec<Parsed>) -> Option<ProtocolError> {
-        if !self.may_continue(requests) {
-            return None;
-        }
         let share =
             self.session.batch_permit.as_ref().map_or(usize::MAX, BatchPermit::commands_max);
         let commands_max = share.min(self.resp.front.limits.resp.pipeline_commands_max);
         let mut broken = self.parse_into(requests, commands_max);
         if broken.is_none() {
             broken = poll_fn(|cx| Poll::Ready(self.read_ahead(cx, requests, commands_max))).await;
-        }
-        let cost = self.cost(requests);
-        if let Some(permit) = &mut self.session.batch_permit {
-            permit.lower_cost(cost);
         }
         broken
     }

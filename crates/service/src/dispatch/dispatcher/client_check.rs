@@ -7,7 +7,7 @@
 //!
 //! - The node has stalled for 250 ms, up to half a second before it read the write.
 //! - The node has heard no peer for 750 ms in the last 10 s, and the connection is older.
-//! - The write has waited 250 ms, and its shard had no reachable leader.
+//! - The write has waited 250 ms, and its shard, or that of a batch before it in the queue, had no reachable leader.
 //! - The write has waited for a limit for `clients.deadline_default`.
 //! - `CLIENT KILL` has closed the connection.
 //!
@@ -76,7 +76,9 @@ impl<G: LocalGroup> Dispatcher<G> {
 
     /// A read only starts the check, for the writes behind it.
     pub(super) async fn check_client(&self, retry: &mut RetryState<'_, G>) {
-        retry.check = ClientCheck::Done;
+        if std::mem::replace(&mut retry.check, ClientCheck::Done) == ClientCheck::Due {
+            self.measures.interruptions.on_outage();
+        }
         let Some(client) = retry.request.caller.presence() else { return };
         client.set_in_doubt(true);
         if !retry.is_write() {
