@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
+use raftcache_core::cluster::machine::{Order, TransferLeader};
 use raftcache_core::testing::mutant::Safeguard;
-use raftcache_core::types::ShardId;
+use raftcache_core::types::{NodeId, ShardId};
 use raftcache_front::safeguards::FrontSafeguards as _;
 use raftcache_service::AdmissionLimits;
 use raftcache_service::safeguards::ServiceSafeguards as _;
@@ -16,6 +18,7 @@ use super::waiting::{Verdict, ask, needs, play};
 use super::{FOLLOWER, LEADER, fixed_delay, gather_leaders, ms};
 use crate::cluster::Cluster;
 use crate::cross_shard::stage::{keys_of, require};
+use crate::plan::Plan;
 
 const BYSTANDER: u64 = 3;
 
@@ -177,14 +180,19 @@ fn without_a_return_from_the_queues_a_write_runs_after_a_stall() {
     }
 }
 
+/// The service tells the front end of an outage through the node's metrics.
+fn follower_port(cluster: &Cluster) -> RedisPort {
+    let metrics = Arc::clone(&cluster.life(FOLLOWER).unwrap().metrics);
+    RedisPort { metrics, ..RedisPort::default() }
+}
+
 #[test]
 fn without_a_doubt_behind_an_outage_a_queued_write_runs_at_the_next_leader() {
     needs(Safeguard::DoubtBehindOutage, "keys", &fixed_delay(2), async |cluster| {
         gather_leaders(cluster).await;
         cluster.process(LEADER).pause();
         let patient = patient(cluster, FOLLOWER).await;
-        let metrics = Arc::clone(&cluster.life(FOLLOWER).unwrap().metrics);
-        let port = RedisPort { metrics, ..RedisPort::default() };
+        let port = follower_port(cluster);
         let large = vec![format!("SET large {}", "v".repeat(4_500_000))];
         let mut clients = Vec::new();
         // More than their windows hold.
@@ -199,6 +207,31 @@ fn without_a_doubt_behind_an_outage_a_queued_write_runs_at_the_next_leader() {
         cluster.crash(LEADER);
         expect_keys(cluster, patient, 0).await
     });
+}
+
+/// A slow write of a patient client meets the handover, while those of another shard wait in their window.
+#[test]
+fn queued_commands_before_a_close_run_after_a_handover() {
+    let story = async |cluster: &Cluster| {
+        gather_leaders(cluster).await;
+        let port = follower_port(cluster);
+        let send = async |line: String| {
+            let mut client = RedisClient::connect_at(cluster, FOLLOWER, &port).unwrap();
+            client.send(&[line]).await.unwrap();
+            client
+        };
+        let (moved, value) = (keys_of(cluster, ShardId(0)).next().unwrap(), "v".repeat(3_000_000));
+        let patient = send(format!("SETNX {moved} {}", value.repeat(2))).await;
+        for key in keys_of(cluster, ShardId(1)).take(8) {
+            drop(send(format!("SET {key} {value}")).await);
+        }
+        sleep(ms(400)).await;
+        let order = TransferLeader { shard: ShardId(0), node: NodeId(BYSTANDER) };
+        let leader = cluster.life(LEADER).unwrap();
+        leader.service.order(Order::TransferLeader(order), now() + ms(30_000)).await.unwrap();
+        expect_keys(cluster, patient, 8).await
+    };
+    assert_eq!(play(&Plan { durable: true, flush: ms(60), ..fixed_delay(2) }, &story), Ok(()));
 }
 
 #[test]

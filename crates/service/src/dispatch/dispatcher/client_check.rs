@@ -7,7 +7,8 @@
 //!
 //! - The node has stalled for 250 ms, up to half a second before it read the write.
 //! - The node has heard no peer for 750 ms in the last 10 s, and the connection is older.
-//! - The write has waited 250 ms, and its shard, or that of a batch before it in the queue, had no reachable leader.
+//! - The write has waited 250 ms, and its shard had no reachable leader.
+//! - It has waited 250 ms in the batch queue behind such a request, while a node was away.
 //! - The write has waited for a limit for `clients.deadline_default`.
 //! - `CLIENT KILL` has closed the connection.
 //!
@@ -74,11 +75,19 @@ impl<G: LocalGroup> Dispatcher<G> {
         unchecked.filter(|_| !is_disabled(Safeguard::ClientCheckAfterStall))
     }
 
+    fn misses_a_replica(&self) -> bool {
+        let table = self.router.table();
+        let mut replicas = table.shards.values().flat_map(|shard| &shard.replicas);
+        replicas.any(|replica| !self.router.is_connected(replica.node))
+    }
+
     /// A read only starts the check, for the writes behind it.
     pub(super) async fn check_client(&self, retry: &mut RetryState<'_, G>) {
-        if std::mem::replace(&mut retry.check, ClientCheck::Done) == ClientCheck::Due {
+        // A slow request also meets a planned handover, which must cost the batches behind it nothing.
+        if retry.check == ClientCheck::Due && self.misses_a_replica() {
             self.measures.interruptions.on_outage();
         }
+        retry.check = ClientCheck::Done;
         let Some(client) = retry.request.caller.presence() else { return };
         client.set_in_doubt(true);
         if !retry.is_write() {
