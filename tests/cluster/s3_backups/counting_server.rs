@@ -1,5 +1,6 @@
 //! A stand-in for S3 on loopback, with small objects in memory. It records its requests, and can delay one.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -16,9 +17,9 @@ pub struct Bucket {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// The method and the key of each.
     pub requests: Vec<(String, String)>,
-    /// The next request for this key is answered only when so many others have come after it.
+    /// The next request for this key is answered only when so many others have overtaken it.
     pub gate: Option<(String, usize)>,
-    /// The requests that came while that one waited.
+    /// The requests that had overtaken it when it was answered.
     pub passed_gate: usize,
 }
 
@@ -81,10 +82,9 @@ impl CountingServer {
         bucket.requests.push((method.to_owned(), key.to_owned()));
         self.requested.notify_all();
         if let Some((_, others)) = bucket.gate.take_if(|(gated, _)| gated == key) {
-            let before = bucket.requests.len();
-            let is_closed = |bucket: &mut Bucket| bucket.requests.len() < before + others;
+            let is_closed = |bucket: &mut Bucket| bucket.overtakers(key) < others;
             self.requested.wait_while_for(&mut bucket, is_closed, GATE_PATIENCE);
-            bucket.passed_gate = bucket.requests.len() - before;
+            bucket.passed_gate = bucket.overtakers(key);
         }
         if let Some(query) = key.strip_prefix('?') {
             let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix=")).unwrap();
@@ -101,6 +101,14 @@ impl CountingServer {
 }
 
 impl Bucket {
+    /// The requests for the segments beyond `key`, in whichever direction the command goes. Some may arrive before it.
+    fn overtakers(&self, key: &str) -> usize {
+        let segments = self.requests.iter().filter(|(_, other)| other.ends_with(".changes"));
+        let on =
+            |side| segments.clone().filter(|(_, other)| other.as_str().cmp(key) == side).count();
+        on(Ordering::Less).min(on(Ordering::Greater))
+    }
+
     fn list(&self, prefix: &str) -> String {
         let elements = self.objects.iter().filter_map(|(key, content)| {
             Some(match key.strip_prefix(prefix)?.split_once('/') {
