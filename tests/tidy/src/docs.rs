@@ -118,7 +118,7 @@ fn no_page_names_a_commit() {
         // The releases that users upgrade from have no other name.
         if document == "docs/operate/upgrade.md" || document == "CHANGELOG.md" {
             let releases =
-                ["b659a0d8", "1e58ee6b", "ef9af1f4", "f2fd0264", "0fc70c6e", "c01588b", "4a3c642"];
+                ["14bd1d80", "1e58ee6b", "ef9af1f4", "f2fd0264", "0fc70c6e", "c01588b", "4a3c642"];
             ids.retain(|id| !releases.contains(id));
         }
         if document == "docs/guarantees.md" {
